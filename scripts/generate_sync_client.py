@@ -39,7 +39,6 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"\bkvraft_client\._async\b", "kvraft_client._sync"),
     (r"\bkvraft_client\._backends import aio as backend\b",
      "kvraft_client._backends import threads as backend"),
-    (r"For one task at a time", "For one thread at a time"),
     (r"it may be shared by all tasks of one event loop", "it may be shared by all threads"),
     (r"The source of both \w+; `scripts/generate_sync_client\.py` writes `_sync` from it\.",
      "The sync twin of `_async`, generated."),

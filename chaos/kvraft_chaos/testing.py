@@ -43,8 +43,9 @@ class Call:
     - `fail`, if the block raises an error whose `outcome` is NOT_APPLIED;
     - `info` (unknown), if the block raises any other exception.
 
-    Call `ok`, `fail` or `unknown` to set the outcome yourself. This is necessary if the block sends
-    several requests, because an error describes only the request that raised it.
+    If the `with` block sends several requests, set the outcome yourself by calling `ok`, `fail` or
+    `unknown`. The automatic outcome could be wrong in that case, because an error says nothing
+    about the block's earlier requests.
     """
 
     def __init__(self, history: "History", f: str, key: str | None, argument: Any) -> None:
@@ -88,9 +89,12 @@ class Call:
 class History:
     """Records operations in real-time order, for `assert_linearizable` and `kvraft verify`.
 
-    A history is thread-safe. Each thread or asyncio task counts as one process of the history, and
-    gets a new process number after an operation with an unknown outcome. Another operating system
-    process cannot add events. A history holds at most 2,000,000 events.
+    A history is thread-safe, but only the operating system process that created the history can add
+    events to it. A history holds at most 2,000,000 events.
+
+    As in Jepsen, each event has a `process` number that identifies a logical client. Each thread or
+    asyncio task has its own number, and gets a new number after an operation with an unknown
+    outcome.
 
     Args:
         path: A file that receives each event immediately, as one line of JSON, so that the history
@@ -298,25 +302,39 @@ def assert_linearizable(
     and explains every result. An operation with an unknown outcome may take effect at any later
     time, or never.
 
-    The built-in models check these operations, written as `argument -> result`:
+    There are three built-in models. Their operations are listed below as `argument -> result`.
 
-    - `register` treats each key as a register that starts absent, with a string, a number or null
-      as its value. `get`: `-> {"value", "mod_revision"}`. `put`: `{"value"} -> {"mod_revision"}`.
-      `cas`: `{"value", "expect"} -> {"succeeded", "mod_revision", "current"}`, where `expect` has
-      `absent`, `value` or `mod_revision`, and `succeeded` is required. `delete`: `-> {"deleted",
-      "revision"}`.
-    - `bank` treats each key as a set of accounts that cannot be overdrawn. `open`: `{"balances"}`.
-      `transfer`: `{"from", "to", "amount"} -> {"done"}`. `read`: `-> {"balances"}`.
-    - `lock` treats each key as an exclusive lock, which counts as held from the response to
-      `acquire` until a successful `release` is sent. `acquire`: `-> {"token"}`, or false.
-      `release`: `{"token"}`. `fenced_put`: `{"value", "token", "lock"} -> {"mod_revision"}`.
+    The `register` model treats each key as a register that holds a string, a number or null. Each
+    key is initially absent.
 
-    Result fields that you omit are not checked. Operations and fields that the model does not know
-    are not checked either: a warning names such fields, and such operations on checked keys.
+    - `get`: `-> {"value", "mod_revision"}`
+    - `put`: `{"value"} -> {"mod_revision"}`
+    - `cas`: `{"value", "expect"} -> {"succeeded", "mod_revision", "current"}`
+    - `delete`: `-> {"deleted", "revision"}`
 
-    The search is limited to 10 s and 256 MiB per key, and to 60 s in total. Both time limits grow
-    by 1 s for every 5,000 operations. Record revisions if you can, because they eliminate most of
-    the search.
+    For `cas`, the argument `expect` contains `absent`, `value` or `mod_revision`, and the result
+    must include `succeeded`.
+
+    The `bank` model treats each key as a set of accounts that cannot be overdrawn.
+
+    - `open`: `{"balances"}`
+    - `transfer`: `{"from", "to", "amount"} -> {"done"}`
+    - `read`: `-> {"balances"}`
+
+    The `lock` model treats each key as an exclusive lock. A client holds the lock from the moment
+    its `acquire` returns until it sends a `release` that succeeds.
+
+    - `acquire`: `-> {"token"}`, or false
+    - `release`: `{"token"}`
+    - `fenced_put`: `{"value", "token", "lock"} -> {"mod_revision"}`
+
+    The checker compares only the result fields that you record. It ignores fields and operations
+    that the model does not define. It warns about each unknown field, and about each unknown
+    operation on a key that it checks.
+
+    The checker searches for a valid order of the operations, using at most 10 s and 256 MiB per
+    key, and 60 s in total. Both time limits grow by 1 s for every 5,000 operations. The search is
+    much faster if the recorded results include the store's revision numbers.
 
     Args:
         history: A `History`, a sequence of events, or the path of a history file in kvraft's or
@@ -433,9 +451,8 @@ class LocalCluster:
     Use `with LocalCluster(folder) as cluster:`, or the pytest fixture `kvraft_cluster`. Entering
     the block starts the nodes and waits for a leader. Leaving the block kills the nodes.
 
-    The nodes are named `n1`, `n2` and `n3`. Except for `log`, methods that take a node name also
-    accept `"leader"`, which means the leader at the time of the call. An unknown name raises
-    `ClusterError`.
+    The nodes are named `n1`, `n2` and `n3`. In every method except `log`, you can also pass
+    `"leader"` as the node name to select the current leader. An unknown name raises `ClusterError`.
 
     All connections, between nodes and from clients to nodes, go through a proxy in this process.
     The methods block and are not thread-safe. In an asyncio test, call them with

@@ -67,16 +67,21 @@ class OnceExecutor(BaseExecutor):
     Jobs run in threads. The store holds each job's next fire time, so these options apply across
     all processes:
 
-    - `misfire_grace_time`: a run that was due while no process was up still starts within this
-      time. None means no limit.
+    - `misfire_grace_time`: how late a run can still start if no process was running at its
+      scheduled time. None means no limit.
     - `coalesce`: if True, several missed runs become one run. If False, they run one after another.
     - `max_instances`: the limit counts the job's running instances in all processes.
     - `jitter`: one process picks the random delay, and all processes use that delay.
 
-    After a restart, an interval trigger without a `start_date` continues from the stored fire time.
-    A `start_date` with microseconds is treated as missing. After `resume_job`, such an interval is
-    counted from the start of this process instead. A job that is added again after `remove_job`
-    starts from the current time.
+    For an interval trigger without a `start_date`, the next fire time depends on what happened to
+    the job:
+
+    - After a process restart, the schedule continues from the fire time in the store.
+    - After `resume_job`, intervals are counted from the time at which this process started.
+    - If the job is removed and added again, intervals are counted from the current time.
+
+    The executor treats a `start_date` with non-zero microseconds as unset, because it looks like
+    the default that APScheduler computes from the current time.
 
     `EVENT_JOB_SUBMITTED` is emitted in every process, but the events for a run's outcome are
     emitted in only one process.
@@ -289,8 +294,9 @@ class OnceExecutor(BaseExecutor):
 class AsyncIOOnceExecutor(OnceExecutor):
     """An `OnceExecutor` for `AsyncIOScheduler`.
 
-    Coroutines run on the scheduler's event loop, and plain functions run in threads. While the
-    event loop is blocked, this process leaves due jobs to the other processes.
+    Coroutine jobs run on the scheduler's event loop, and other jobs run in threads. While the event
+    loop is blocked, this process starts no jobs, and other processes with the same schedule run
+    them instead.
     """
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 32) -> None:

@@ -31,13 +31,17 @@ class Scheduler(beat.Scheduler):
 
     Celery creates the scheduler, which reads two settings of the Celery application:
 
-    - `kvraft_schedule_name`: beat processes with the same name share their entries. Defaults to the
-      application's name, or "celery". A schedule with a new name has no record of earlier runs.
+    - `kvraft_schedule_name`: the name of the schedule. Beat processes that use the same name share
+      one schedule. Defaults to the application's name, or "celery". If you change the name, the
+      last run times are not carried over.
     - `kvraft_endpoints`: the cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 
-    If running beat processes have different tasks under one entry name, both tasks are sent. The
-    second task is recorded under the name `ENTRY (TASK)` from then on. A beat process that was
-    killed counts as running for up to six hours.
+    Two running beat processes may define different tasks under the same schedule entry name, for
+    example during a rolling deployment. Both tasks are then sent to the broker. To tell them apart,
+    the store records the second task under the name `ENTRY (TASK)`.
+
+    If a beat process is killed, the other beat processes assume for up to six hours that it is
+    still running.
 
     The scheduler opens a new broker connection whenever tasks are due. If the broker is
     unreachable, the tasks stay due until a beat process can send them.

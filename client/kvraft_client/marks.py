@@ -225,8 +225,9 @@ class Unfinished(KvraftError):
     """A call with this idempotency key started but did not complete successfully, so the call may
     have had an effect.
 
-    The call is not repeated automatically. Check whether the effect happened. If it did, mark the
-    call as done with `Runs.settle`. Otherwise, allow a new attempt with `Runs.repeat`.
+    The failed call is not retried automatically. Check whether its side effects took place. If they
+    did, mark the call as done with `Runs.settle`. Otherwise, allow a new attempt with
+    `Runs.repeat`.
     """
 
     outcome = Outcome.UNKNOWN

@@ -40,15 +40,23 @@ POLL_S = 1.0
 class Settings(Mapping[str, str]):
     """A read-only mapping that caches the keys under a prefix.
 
-    `Settings("shop/")["colour"]` is the value of the key `shop/colour`, as a string. Each process
-    loads the values at its first read, and a background thread then updates them through a watch.
-    The cache lags behind the store by some milliseconds; call `refresh()` if that matters. After a
-    fork, or if the thread has died, the next read starts a new thread and waits for current values.
+    `Settings("shop/")["colour"]` returns the value of the key `shop/colour` as a string. Each
+    process loads all values on its first read, and a background thread then keeps them up to date
+    with a watch.
 
-    During an outage, reads return the last known values, and `cut_off_s` gives their age. If the
-    settings were never loaded and there is no `fallback`, reads raise Unavailable. Such reads wait
-    for the cluster only during the first 5 seconds. Failures are logged as warnings, and loading
-    continues in the background.
+    The cached values can be a few milliseconds older than the values in the store. If you need the
+    latest values, call `refresh()`.
+
+    If the process has forked or the background thread has died, the next read starts a new thread
+    and waits for it to reload the values.
+
+    If the cluster becomes unavailable, reads return the last known values, and the `cut_off_s`
+    property gives their age in seconds. The background thread logs a warning and keeps trying to
+    reload the values.
+
+    If the settings have never been loaded and the cluster is unavailable, reads block until 5
+    seconds after the first attempt to load them. After that, reads immediately return the
+    `fallback` values, or raise `Unavailable` if you did not pass `fallback`.
     """
 
     _copy: "_Copy"

@@ -1,5 +1,5 @@
-"""The clients that the idempotency, settings and scheduler integrations share. There is one client
-per process, and one per event loop.
+"""Manages the kvraft clients that are shared by the idempotency, settings and scheduler
+integrations. Each process has one synchronous client, and each event loop has one asyncio client.
 
 Each client is created from the environment variables on first use. It is created again after a
 fork, or after it was closed.
@@ -120,8 +120,8 @@ def async_runs(endpoints: str | None = None) -> AsyncRuns:
 def close() -> None:
     """Close the shared clients. This also happens at exit, and the next use creates new clients.
 
-    An asynchronous client can be closed only by its own event loop, so it is closed when that loop
-    shuts down.
+    Shared asyncio clients are not closed immediately, because a client can be closed only from its
+    own event loop. Each asyncio client is closed when its event loop shuts down.
     """
     detect_fork()
     for each in closing:

@@ -27,9 +27,11 @@ if _version_not_supported:
 
 
 class KVServiceStub(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
-    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
-    whose condition is false gets a normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
+    is sent. If the condition of a conditional write is false, the call returns a normal response, not an
+    error.
+
+    Setting an optional field to 0 is not the same as leaving the field unset.
     """
 
     def __init__(self, channel):
@@ -81,9 +83,11 @@ class KVServiceStub(object):
 
 
 class KVServiceServicer(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
-    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
-    whose condition is false gets a normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
+    is sent. If the condition of a conditional write is false, the call returns a normal response, not an
+    error.
+
+    Setting an optional field to 0 is not the same as leaving the field unset.
     """
 
     def Get(self, request, context):
@@ -196,9 +200,11 @@ def add_KVServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KVService(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
-    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
-    whose condition is false gets a normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
+    is sent. If the condition of a conditional write is false, the call returns a normal response, not an
+    error.
+
+    Setting an optional field to 0 is not the same as leaving the field unset.
     """
 
     @staticmethod

@@ -18,7 +18,7 @@ from kvraft_client.errors import Failure, Outcome, error_for
 from kvraft_client.values import ClientWarningCode
 from kvraft_client.variables import VARIABLES
 from scripts.reference.grpc_api import error_info
-from scripts.reference.markdown import code, line, table
+from scripts.reference.markdown import code, line, prose, table
 from scripts.reference.source import definition, member_docstring
 
 
@@ -27,8 +27,9 @@ def settings() -> Iterator[str]:
     yield "# Settings"
     yield "## Node settings"
     yield (
-        "`kvraft serve` reads each setting from its flag, or else from its environment variable, "
-        "or else from its key in the TOML file that `--config` names."
+        "`kvraft serve` reads settings from command-line flags, environment variables and the TOML "
+        "file given with `--config`. A flag overrides an environment variable, and an environment "
+        "variable overrides the file."
     )
     header = ["Flag", "Variable and TOML key", "Description", "Default"]
     yield table(header, map(_setting_row, SETTINGS.values()))
@@ -64,7 +65,7 @@ def errors() -> Iterator[str]:
     yield table(header, (_error_row(each, descriptions[each]) for each in sorted(Reason)))
     yield "## Metadata"
     yield "A gRPC error carries one `ErrorInfo` message with the reason and a metadata map."
-    yield line(info["metadata"])
+    yield prose(info["metadata"])
 
 
 def _error_row(reason: Reason, description: str) -> list[str]:
@@ -83,10 +84,14 @@ def warnings() -> Iterator[str]:
     """Yield the blocks of the warning codes page."""
     yield "# Warning codes"
     yield (
-        "A node reports each warning with a code and fields, in `kvraft status -o json`, in the "
-        "API and in the metrics. Codes and fields are stable, but messages may change. Each name "
-        "in braces is a field, except `detail`. "
+        "Nodes report warnings in `kvraft status -o json`, in the API and in the metrics. Each "
+        "warning has a code, machine-readable fields and a message. Codes and fields are stable "
+        "across releases, but the wording of messages may change. "
         "[Troubleshooting](../troubleshooting.md) gives the remedy for each code."
+    )
+    yield (
+        "In the table below, a placeholder such as `{node}` stands for the warning's field of the "
+        "same name. The exception is `{detail}`, which stands for free text and is not a field."
     )
     rows = (
         [
@@ -107,9 +112,10 @@ def limits() -> Iterator[str]:
     """Yield the blocks of the limits page."""
     yield "# Limits"
     yield (
-        "A name that ends in `_ms` is a duration in milliseconds, and a name that ends in `_s` a "
-        "duration in seconds. `kvraft limits set` changes the limits that have an allowed range "
-        "on a running cluster; see [Setting up nodes](../nodes.md#limits)."
+        "Limits whose names end in `_ms` are in milliseconds, and those ending in `_s` are in "
+        "seconds. If a table below shows an allowed range for a limit, you can change that limit "
+        "with `kvraft limits set` while the cluster is running. See "
+        "[Setting up nodes](../nodes.md#limits)."
     )
     yield "## Requests"
     yield "These limits are fixed. The store's size limit is `state_bytes` in the next section."

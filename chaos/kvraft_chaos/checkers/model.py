@@ -42,9 +42,12 @@ def _none(_operation: Operation) -> int | None:
 class Model:
     """A sequential specification, for checking your own data type with `assert_linearizable`.
 
-    Each key of a history is checked as a separate object. States must be hashable, and must not be
-    None. The functions receive operations with the attributes `f`, `key`, `argument`, `result` and
-    `completed`; `completed` is None if the outcome is unknown.
+    The checker treats each key of a history as a separate object with its own state. A state can be
+    any hashable value except None.
+
+    The model's callbacks receive recorded operations. Each operation has the attributes `f` (the
+    operation's name), `key`, `argument`, `result` and `completed`. If the operation's outcome is
+    unknown, `completed` is None.
 
     Args:
         name: The name of the model in messages.

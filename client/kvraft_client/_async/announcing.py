@@ -144,8 +144,8 @@ class AnnouncementMethods(KeyMethods):
     def announce(self, key: Data, value: Data, *, ttl: float) -> AsyncAnnouncement:
         """Create a key that exists for the duration of a `with` block, for service discovery.
 
-        If the key already exists, for example from the previous run of the program, the client
-        replaces it and logs a warning.
+        If the key already exists, the client overwrites it and logs a warning. This can happen when
+        a program restarts before its old key has expired.
 
         Args:
             key: The key to write. Each running process needs its own key.

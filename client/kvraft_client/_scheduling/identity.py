@@ -21,10 +21,15 @@ def has_id(job: Any) -> bool:
 def name_of(job: Any) -> str:
     """Return the name under which a job is recorded, which is the same in every process.
 
-    The name is the job's ID if the application chose one. Otherwise the name is built from the
-    function and the printed form of the arguments and trigger. Two jobs of one process can have the
-    same name only if their times differ: different dates, separate date ranges, or cron triggers in
-    different time zones.
+    If the application gave the job an ID, that ID is the job's name. Otherwise, the name is built
+    from the job's function, arguments and trigger, converted to text.
+
+    Within one process, two jobs can share a name only if their schedules differ in one of these
+    ways:
+
+    - They run on different dates.
+    - Their date ranges do not overlap.
+    - They have cron triggers in different time zones.
 
     Args:
         job: The APScheduler job.

@@ -70,24 +70,30 @@ def idempotent(
 
     Later calls with the same key return the stored result.
 
-    The key is converted to text. If a key object is not a plain value such as a string, number,
-    UUID, date, enum, path or IP address, a fingerprint of the object is stored too, to detect
-    different objects with the same text. The fingerprint covers:
+    The idempotency key is converted to text. Plain values, such as strings, numbers, UUIDs, dates,
+    enums, paths and IP addresses, are identified by that text alone.
 
-    - for a Django or SQLAlchemy model, its table and primary key, or its column values if the model
-      has not been saved;
-    - for a secret, such as `SecretStr`, a SHA-256 digest of its value;
-    - for an object whose `id` is a UUID, a non-zero integer or a non-empty string, its class name,
-      its `id`, and the secrets and models among its attributes;
-    - for any other object, its class name and all attributes. A repeated call must pass the object
-      as it was before or after the first call.
+    If the idempotency key is not a plain value, two different key objects could have the same text.
+    To detect such a collision, the decorator also stores a fingerprint of the object. The
+    fingerprint depends on the object's type:
 
-    Fingerprints are compared only if both calls have one, so an object also matches its own text. A
-    key whose text contains a set causes a `MisleadingUse` warning, because each process may print
-    the set in a different order; use `sorted()`.
+    - A Django or SQLAlchemy model is identified by its table and primary key. If the model has not
+      been saved, its column values are used instead.
+    - A secret, such as `SecretStr`, is identified by a SHA-256 digest of its value.
+    - An object with an `id` attribute is identified by its class name and `id`, plus any attributes
+      that are secrets or models. The `id` must be a UUID, a non-zero integer or a non-empty string.
+    - Any other object is identified by its class name and all its attributes. If the first call
+      modifies the object, a retry can pass either the original or the modified object.
 
-    The other arguments are compared by value. The order of a set and the trailing zeros of a
-    `Decimal` do not matter, and a secret in a model is compared by its digest.
+    An object that is used as an idempotency key also matches a string with the same text. Strings
+    have no fingerprint, so in that case only the text is compared.
+
+    If an idempotency key contains a set, the decorator issues a `MisleadingUse` warning, because
+    different processes may convert the set to text in different orders. Wrap the set in `sorted()`.
+
+    When a call repeats an idempotency key, its other arguments are compared by value with those of
+    the first call. The comparison ignores the order of a set and the trailing zeros of a `Decimal`.
+    Secret fields of a model are compared by their digests.
 
     Args:
         name: The function's name in the store. All applications on a cluster share these names.
@@ -171,10 +177,12 @@ def _wrapped(
 def this_run() -> Running:
     """Return the current run of an idempotent function, middleware request or scheduled job.
 
+    Call `this_run().write(*operations)` to commit store operations in the same transaction that
+    saves the run's result. For any other write, pass `fence=this_run()`. If the run is retried, the
+    new attempt gets a larger fencing token.
+
     Returns:
-        An object whose `write(*operations)` method commits operations in one transaction with the
-            run's result. Pass the object as `fence=` to any other write. A repeated run has a
-            larger fencing token than the first run.
+        An object that represents the run.
 
     Raises:
         InvalidRequest: The caller is not inside a run.

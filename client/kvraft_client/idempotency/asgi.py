@@ -55,13 +55,18 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 class IdempotencyMiddleware:
     """Stores the response to a request with an `Idempotency-Key`, and replays it to retries.
 
-    A key is scoped to one caller, method and path. The handler starts only when the whole request
-    has arrived, and runs to completion even if the client disconnects: the application receives
-    `http.disconnect` only after its response is complete.
+    Two requests count as the same request only if they have the same idempotency key, caller, HTTP
+    method and path.
 
-    A response is buffered until it is stored. Once a response exceeds the storage limit of 1 MB, it
-    is streamed to the client instead. The `http.response.*` extensions are hidden from the
-    application; all other extensions, including `tls`, stay visible.
+    The handler starts only after the whole request has arrived, and runs to completion even if the
+    client disconnects. The middleware holds back the `http.disconnect` event until the handler has
+    finished its response.
+
+    The middleware buffers each response, and stores it before sending it to the client. A response
+    larger than 1 MB is not stored, and is streamed to the client instead.
+
+    The wrapped application cannot use the ASGI extensions `http.response.*`, such as trailers. All
+    other ASGI extensions, including `tls`, remain available.
     """
 
     def __init__(

@@ -38,8 +38,11 @@ Application = Callable[[Environment, Start], Iterable[bytes]]
 class IdempotencyMiddleware:
     """Stores the response to a request with an `Idempotency-Key`, and replays it to retries.
 
-    A key is scoped to one caller, method and path. The handler starts only when the whole request
-    has arrived, and runs to completion even if the client disconnects.
+    Two requests count as the same request only if they have the same idempotency key, caller, HTTP
+    method and path.
+
+    The handler starts only after the whole request has arrived, and runs to completion even if the
+    client disconnects.
     """
 
     def __init__(

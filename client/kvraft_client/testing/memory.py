@@ -51,9 +51,10 @@ During a test, clients of these stores are redirected to that test's store.
 class MemoryStore:
     """An in-process store for tests, with fault injection and a controllable clock.
 
-    Create the store with `with MemoryStore() as store:`, and connect with
+    Create the store in a `with MemoryStore() as store:` block, and connect with
     `Client(store.endpoints)`. The store behaves like a cluster, and discards its data when it is
-    closed. Its clients do not retry, so an injected fault raises an error immediately.
+    closed. Clients of a `MemoryStore` do not retry, so an injected fault raises an error
+    immediately.
     """
 
     _all: ClassVar[dict[str, "MemoryStore"]] = {}

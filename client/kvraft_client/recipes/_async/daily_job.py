@@ -16,8 +16,9 @@ store rejects writes from a process that has lost the job's lock.
 class AsyncDailyJob:
     """A job that runs under a lock, and stores a run record for each day.
 
-    The caller names the day, so the job does not depend on synchronized clocks. Every process can
-    call `run` periodically: one call runs the job, and the other calls return False immediately.
+    The caller passes the day as an argument, so the job does not depend on synchronized clocks.
+    Every process can call `run` periodically. For each day, one call runs the job, and the other
+    calls return False immediately.
 
     Args:
         kv: The client.

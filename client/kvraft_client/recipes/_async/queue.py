@@ -39,11 +39,14 @@ STOP_INTERVAL_S = 0.1
 class AsyncQueue:
     """A queue with at-least-once delivery, oldest item first. Several workers may share one object.
 
-    A waiting item is the key `PREFIX/ready/ID/TRIES`. While the item is being processed or waits
-    for a retry, it is `PREFIX/away/ID/TRIES`, and a second key `PREFIX/held/ID` exists. That second
-    key expires with the worker's lease or at the end of the retry pause. After its last attempt,
-    the item becomes the dead letter `PREFIX/dead/ID/TRIES`, with its last error in
-    `PREFIX/errors/ID`.
+    An item's key shows its state and its number of attempts:
+
+    - `PREFIX/ready/ID/TRIES`: the item is waiting for a worker.
+    - `PREFIX/away/ID/TRIES`: the item is being processed, or is waiting for a retry.
+    - `PREFIX/dead/ID/TRIES`: all attempts have failed. `PREFIX/errors/ID` holds the last error.
+
+    An item under `PREFIX/away/` also has a marker key, `PREFIX/held/ID`. The marker expires when
+    the worker's lease expires or the retry delay ends, and the item can then be delivered again.
     """
 
     def __init__(
@@ -126,10 +129,12 @@ class AsyncQueue:
     ) -> None:
         """Process items as they arrive, until `stop` is set.
 
-        During an outage of the store, the worker logs one warning and retries until the store
-        responds. If a handler finishes during the outage, the worker commits the result afterwards.
-        The attempt counts as interrupted if the worker's lease expires or the worker is stopped
-        before that commit.
+        If the store is unavailable, the worker logs one warning and retries until the store
+        responds.
+
+        If a handler finishes while the store is unavailable, the worker commits the result once the
+        store is back. If the worker is stopped or its lease expires before that commit, the attempt
+        is treated like that of a crashed worker.
 
         Args:
             handle: The handler, as for `work`.

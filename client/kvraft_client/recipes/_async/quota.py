@@ -12,8 +12,10 @@ from kvraft_client.requests import as_counter
 class AsyncQuota:
     """One region's view of a quota that several regions share.
 
-    The counters `PREFIX/pool`, `PREFIX/shares/REGION` and `PREFIX/spent/REGION` always add up to
-    the total. A region spends from its own share, and refills that share from the pool.
+    The quota is split into a common pool (`PREFIX/pool`), each region's share
+    (`PREFIX/shares/REGION`) and each region's spent amount (`PREFIX/spent/REGION`). These counters
+    always add up to the total quota. A region spends from its own share, and refills that share
+    from the pool.
 
     Args:
         kv: The client.

@@ -22,10 +22,12 @@ spent. The client's clock and the store's clock may each be off by 1%.
 class AsyncRateLimiter:
     """Grants at most `limit` permits in any `window` seconds, across all processes.
 
-    Each permit is a key under `PREFIX/` that expires after the window, and the store counts these
-    keys. With `batch` above 1, a process takes several permits in one request and spends them
-    locally. Batched permits expire `spend_within` seconds later than single permits, so the limit
-    still holds.
+    The limiter stores each granted permit as a key under `PREFIX/` that expires after `window`
+    seconds. It grants a new permit only if fewer than `limit` such keys exist.
+
+    If `batch` is greater than 1, a process reserves several permits in one request and uses them
+    within `spend_within` seconds. Such a permit expires after `window + spend_within` seconds, so
+    it counts against the limit for a full window even if it is used late.
 
     Args:
         kv: The client.

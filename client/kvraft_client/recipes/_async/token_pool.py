@@ -25,8 +25,9 @@ the sale's transaction, which may have at most 256 operations.
 class AsyncTokenPool:
     """A pool of pre-generated tokens, such as voucher codes, each of which is sold once.
 
-    A free token is the key `PREFIX/free/SHARD/TOKEN`. After the sale, `PREFIX/sold/TOKEN` names the
-    order, and `PREFIX/orders/ORDER` lists the order's tokens.
+    Each unsold token is stored under the key `PREFIX/free/SHARD/TOKEN`. When a token is sold, the
+    key `PREFIX/sold/TOKEN` records the order that bought it. The key `PREFIX/orders/ORDER` lists
+    all tokens of an order.
 
     Args:
         kv: The client.

@@ -13,10 +13,12 @@ from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Sta
 class FencedRow:
     """An SQL row that can be written only by the lock holder that claimed the row most recently.
 
-    `claim` stores the holder's fencing token in the row, and `update` writes only while the row
-    still has that token. A former holder therefore cannot write between the current holder's read
-    and write. The class never commits or rolls back, and does not catch errors of the database
-    driver.
+    `claim` stores the lock holder's fencing token in the SQL row, and `update` writes the row only
+    if it still contains that token. Once a new holder has claimed the row, a former holder can no
+    longer overwrite it.
+
+    This class never commits or rolls back the database transaction, and does not catch errors from
+    the database driver.
     """
 
     def __init__(

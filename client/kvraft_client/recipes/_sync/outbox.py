@@ -20,8 +20,9 @@ duplicates.
 class Outbox:
     """Messages that are stored in your own transactions and delivered at least once.
 
-    Each message is a key `PREFIX/ID` until it is delivered. Messages never expire; for a message
-    that should expire, write that key yourself with `operations.put(..., ttl=...)`.
+    Each message is stored under the key `PREFIX/ID` until it is delivered. By default, messages
+    never expire. To create a message that expires, write its key yourself with `operations.put(...,
+    ttl=...)`.
 
     Args:
         kv: The client.

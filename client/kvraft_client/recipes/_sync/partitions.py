@@ -12,10 +12,12 @@ from kvraft_client._sync.locks import Lock
 class Partitions:
     """One member of a group that divides a fixed number of partitions evenly among its members.
 
-    Use the object as a context manager: entering the block joins the group, and exiting the block
-    leaves the group. Each member is a key `PREFIX/members/MEMBER`, and owns a partition by holding
-    the lock `PREFIX/locks/NUMBER`. The key and the locks share one lease, so they expire together
-    if the member dies.
+    Use the object as a context manager. The member joins the group on entry and leaves the group on
+    exit.
+
+    Each member registers itself under the key `PREFIX/members/MEMBER`. A member owns a partition
+    while it holds the lock `PREFIX/locks/NUMBER`. A member's key and locks share one lease, so they
+    expire together if the member dies.
 
     Args:
         kv: The client.

@@ -12,8 +12,8 @@ HELD, CONFIRMED = b"held", b"confirmed"
 class Reservations:
     """A limited number of slots, which orders first hold temporarily and then confirm.
 
-    Each taken slot is a key `PREFIX/ORDER`. The store counts these keys, so an expired hold frees
-    its slot immediately.
+    Each reserved slot is stored under the key `PREFIX/ORDER`. The number of slots in use is the
+    number of these keys, so a slot becomes free as soon as a temporary reservation expires.
 
     Args:
         kv: The client.

@@ -22,8 +22,9 @@ value is ignored.
 class Step:
     """One step of a saga, with its compensation.
 
-    Both functions receive an idempotency key, such as `KEY/2/do`, and can run more than once. Each
-    may return an `Effect` or operations to apply in the store; any other return value is ignored.
+    The `do` and `undo` functions can run more than once, so each receives an idempotency key, such
+    as `KEY/2/do`. To write to the store, a function returns an `Effect` or store operations. Any
+    other return value is ignored.
 
     Attributes:
         do: The function that performs the step. It raises `Abort` to undo the earlier steps.
@@ -38,8 +39,16 @@ class Saga:
     """A sequence of steps whose progress is stored in one key.
 
     Any process can run or resume the saga, even concurrently with other processes. The writes of
-    each step are committed exactly once. The key holds JSON with the fields `next` (the step
-    number), `undoing` and `over`, so listing a common prefix finds unfinished sagas.
+    each step are committed exactly once.
+
+    The saga's key holds its progress as a JSON object:
+
+    - `next`: the number of the next step.
+    - `undoing`: whether the saga was aborted.
+    - `over`: whether the saga has finished.
+
+    To find unfinished sagas, give all saga keys a common prefix, list that prefix, and select the
+    keys in which `over` is false.
 
     Args:
         kv: The client.

@@ -22,8 +22,8 @@ store.
 class WorkQueue:
     """A queue that processes the items of one key in order, and different keys in parallel.
 
-    Each unfinished item is stored as `PREFIX/KEY/ID`. A worker holds the lock `PREFIX/KEY` while it
-    processes the items of that key.
+    Items are grouped by a key that you choose. Each unfinished item is stored under
+    `PREFIX/KEY/ID`, and a worker holds the lock `PREFIX/KEY` while it processes that group's items.
 
     Args:
         kv: The client.
