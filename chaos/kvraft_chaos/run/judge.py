@@ -371,7 +371,8 @@ def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> 
     good = [each for each in judgement.findings if each.verdict is Verdict.VALID]
     for finding in judgement.findings:
         if finding.verdict is not Verdict.VALID or verbose:
-            line = f"  {finding.checker}: {finding.sentence}"
+            key = f" {finding.key}" if finding.key and finding.key not in finding.sentence else ""
+            line = f"  {finding.checker}{key}: {finding.sentence}"
             yield Text.assemble("  ", _coloured(finding.verdict), line)
     if good and not verbose:
         yield Text.assemble("  ", _coloured(Verdict.VALID), f"  {_names(good)}")
