@@ -67,8 +67,8 @@ class Code(Enum):
     NAME_CONTESTED = "another process is, or recently was, running as {node}"
     """A second process claims a node's name, and must retry while the first process is checked."""
     DUPLICATE_PROCESS = (
-        "two processes run as {node}, with the same disk ID: the refused process, and the process "
-        "at the address of {node} in --peers of {peer}",
+        "two processes run as {node}, with the same disk ID: {peer} refused one, because another "
+        "is running at the address that its --peers lists for {node}",
         "stop the duplicate, or correct the address",
     )
     """Two live processes use the same node name and disk ID, so one runs on a copied directory."""
@@ -94,7 +94,7 @@ class Code(Enum):
     )
     """Two nodes have data from clusters that were bootstrapped separately."""
     FOREIGN_NODE = (
-        "{node} belongs to another cluster, in which {peer} is a different node",
+        "{node} belongs to another cluster, which has its own member named {peer}",
         "correct the address of {node} in --peers of {peer}",
     )
     """A node with a member's name connects, but belongs to a different cluster."""
@@ -106,13 +106,14 @@ class Code(Enum):
     RESTORE_TOO_LATE = "{node} was restored from a backup, but this cluster is already running"
     """A node is restored from a backup while the rest of the cluster is running on other data."""
     DISK_MISMATCH = (
-        "{node} has a different disk than the registered one, or a copy of that disk",
-        f"stop it if it is a copy; if its disk was lost, {_REJOIN}",
+        "{node} is not using the data directory that the cluster registered for it: it has a "
+        "different disk, or runs on a copy of that directory",
+        f"stop the node if it runs on a copy; if its disk was lost, {_REJOIN}",
     )
     """A member connects with an unregistered disk, and was not started with `--rejoin`."""
     HISTORY_MISMATCH = (
-        "{node} has a different disk than {peer} has registered, and {detail}: one of the two "
-        "nodes was replaced, or has run in a copy of this cluster",
+        "{node} has a different disk than the one that {peer} registered for it, and {detail}: one "
+        "of the two nodes was replaced, or has run in a copy of this cluster",
         "keep the node that works with the majority, and start the other node with --rejoin on an "
         "empty directory",
     )
@@ -131,8 +132,8 @@ class Code(Enum):
     """A new cluster does not bootstrap automatically, because some members have `rejoin = true`."""
     MEMBER_ABSENT = (
         "{peer} is not reachable",
-        "start it; if the store had data, also check this node's --data-dir and volume; only for a "
-        "new, empty store, run `kvraft bootstrap --without {peer}`",
+        "start it. If the store had data, also check this node's --data-dir and volume. Only if "
+        "the store is new and empty, you can instead run `kvraft bootstrap --without {peer}`",
     )
     """A new cluster cannot bootstrap, because one of its initial members is unreachable."""
     RESTORE_MEMBER_ABSENT = (
@@ -162,7 +163,10 @@ class Code(Enum):
     """A new node cannot reach the address given with `--join`."""
     NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
     """A node started with `--join` has reached the cluster, but has not been added as a member."""
-    JOINING = "{node} is {detail}, and does not vote yet; leader: {leader}; not connected: {absent}"
+    JOINING = (
+        "{node} is {detail} the cluster, and does not vote yet; current leader: {leader}; "
+        "members that are not connected: {absent}"
+    )
     """A node with a new disk waits for the leader to register that disk, and cannot vote yet."""
     DATA_IN_MINORITY = (
         "the members that have data ({members}) are not a majority",
@@ -170,8 +174,9 @@ class Code(Enum):
     )
     """All members are connected, but too few of them have data to elect a leader."""
     CANNOT_VOTE = (
-        "{absent} cannot vote until {members} have a leader to register its disk; it was "
-        "unreachable during the bootstrap, or while a copy of a member's directory was in use",
+        "{absent} cannot vote until {members} have a leader, which must first register the data "
+        "directory of {absent}. That member was unreachable during the bootstrap, or while a copy "
+        "of some member's directory was in use",
         f"if too many of {{members}} are lost permanently, {_RESTORE}",
     )
     """The cluster has no leader, and a voter cannot vote because its disk is not registered."""
@@ -200,8 +205,8 @@ class Code(Enum):
     PEER_UNREACHABLE = "cannot reach {peer} at {address}: {detail}"
     """A node has been unable to connect to a peer for several seconds."""
     ONE_WAY_CONNECTION = (
-        "{node} gets no connection from some members: its address {detail} {peers} is wrong, or "
-        "the network drops their packets",
+        "{node} can connect to some members ({peers}), but they do not connect back: either they "
+        "have a wrong address for {node}{detail}, or the network drops their packets",
         "check the logs of those members, `kvraft member list`, and --peer-advertise of {node}",
     )
     """A node can connect to a peer, but that peer does not connect back."""
@@ -226,7 +231,7 @@ class Code(Enum):
     """A learner lags behind the leader by seconds, and is catching up."""
     LEARNER_STALLED = _STALLED, "check its network, disk and processor"
     """A lagging learner has not reduced its lag for 30 seconds."""
-    WRITES_SLOWED = "writes are slowed by up to half until {peers} has caught up"
+    WRITES_SLOWED = "writes are slowed to as little as half speed until {peers} has caught up"
     """The leader throttles writes so that a lagging follower can catch up."""
 
     # -- Disk, memory and limits
@@ -272,11 +277,11 @@ class Code(Enum):
     """The number of open client sessions has reached the `sessions` limit."""
 
     # -- Settings and certificates
-    SETTINGS_INVALID = "{detail}; this node keeps running, but could not start again"
+    SETTINGS_INVALID = "{detail}; this node keeps running, but a restart would fail"
     """The settings of a running node have become invalid, so a restart would fail."""
     REJOIN_UNSET = (
-        "the settings do not have rejoin = true: if all data directories were ever missing, for "
-        "example with unmounted volumes, the nodes would bootstrap an empty store",
+        "the settings do not have rejoin = true: if all nodes ever started without their data, for "
+        "example because volumes are not mounted, they would bootstrap an empty store",
         "set rejoin = true, or rejoin = false to accept that risk",
     )
     """A node of a multi-node cluster runs without an explicit `rejoin` setting."""
@@ -297,7 +302,7 @@ class Code(Enum):
     )
     """A node runs with `--peer-tls-optional`, and so accepts peers without TLS."""
     TLS_FILES_INVALID = (
-        "{detail}; the node keeps using the previous files, but could not start again"
+        "{detail}; the node keeps using the previous files, but a restart would fail"
     )
     """A node cannot reload its changed TLS files, and keeps using the previous files."""
     TLS_UNUSABLE_FOR_GRPC = "gRPC is unusable: {detail}"

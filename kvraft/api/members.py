@@ -34,7 +34,10 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
     found = {}
     for name, text in given.items():
         if not is_node_name(name) or name != name.strip() or {",", "="} & set(name):
-            raise invalid(f"name {shown(name.encode())} must be {NODE_NAME_RULE}, without , or =")
+            raise invalid(
+                f"member name {shown(name.encode())} must be {NODE_NAME_RULE}, "
+                "and must not contain ',' or '='"
+            )
         try:
             address = read_address(text)
         except ValueError as error:

@@ -612,7 +612,7 @@ class RaftEngine:
         if stalled and not self._shared.disk_stalled:
             self._shared.counters["disk_stalls"] += 1
             self._shared.runtime.event(
-                f"a log write has hung for {limit:.1f} s: this node cannot be leader meanwhile"
+                f"a log write has hung for {limit:.1f} s: this node cannot lead until it completes"
             )
         self._shared.disk_stalled = stalled
 

@@ -343,7 +343,7 @@ def _decode_append(data: bytes, term: int) -> Append:
                 raise ProtocolError(f"append message has a malformed entry at byte {at}")
             if not newest <= entry_term <= term:
                 raise ProtocolError(
-                    f"entry term {entry_term} is out of order in append term {term}"
+                    f"append message of term {term} has an out-of-order entry of term {entry_term}"
                 )
             newest = entry_term
             command = journal.NO_OP if kind else journal.wrap(view[at : at + size])

@@ -85,7 +85,8 @@ class LoadedLeases:
     def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, implicit: int) -> None:
         if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or implicit > 1:
             raise CodecError(
-                f"corrupt snapshot: lease {lease_id} is invalid or misplaced after {self._last}"
+                f"corrupt snapshot: lease {lease_id} is invalid or out of order "
+                f"(it comes after {self._last})"
             )
         self._last = lease_id
         if implicit:

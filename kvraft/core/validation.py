@@ -514,7 +514,9 @@ def _operand(action: Action, limits: RequestLimits) -> Refused | None:
 def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
     if action.kind in _WITH_POINTER:
         if action.kind is ActionKind.JSON_REMOVE and not action.pointer:
-            return invalid("cannot remove the empty JSON pointer: use the DELETE action instead")
+            return invalid(
+                "JSON_REMOVE needs a non-empty pointer; to delete the key, use the DELETE action"
+            )
         return pointer_refusal(action.pointer, limits)
     return invalid("only JSON actions take a JSON pointer") if action.pointer else None
 
@@ -872,7 +874,7 @@ def _bootstrap(command: Bootstrap) -> Refused | None:
 def _configuration(command: Configure) -> Refused | None:
     names = [peer.name for peer in command.peers]
     if names != sorted(set(names)) or all(peer.is_learner for peer in command.peers):
-        return invalid(f"member names must be sorted and distinct, and include a voter: {names}")
+        return invalid(f"members must be sorted and distinct, and at least one must vote: {names}")
     texts = [*names, *(peer.address for peer in command.peers if peer.address)]
     return (
         not_within("members", len(names), MEMBERS_MAX)

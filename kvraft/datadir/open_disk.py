@@ -252,12 +252,12 @@ def check_members(
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster with the members {names}",
-            f"start the node as before, with {option}; or save a backup and load it into a new "
-            "directory with --restore",
+            f"start the node as before, with {option}. Alternatively, save a backup and load it "
+            "into a new directory with --restore",
         )
     if directory.identity.cluster_id:
         raise WrongDirectory(
-            f"--peers names {', '.join(sorted(peers))}, but the members of this cluster are "
+            f"--peers lists {', '.join(sorted(peers))}, but the members of this cluster are "
             f"{names}",
             NAMES_ADVICE,
         )
@@ -336,7 +336,7 @@ def restore(opened: OpenDisk, path: str) -> None:
         if is_another:
             raise WrongDirectory(
                 f"{opened.directory.path} was restored from a different backup than {path}",
-                "start on an empty directory",
+                "to restore this backup, start the node on an empty directory",
             )
         return
     if identity.cluster_id or opened.wal.sequence or opened.snapshots.current is not None:

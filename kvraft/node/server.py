@@ -441,7 +441,7 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     if isinstance(error, DiskFailed) and not _are_related(Path(error.path), data_dir):
         return f"; this node runs as user {user}, who may not read it: chown {user} {error.path}"
     advice = (
-        f"; this node runs as user {user}, who must own its data directory: "
+        f"; this node runs as user {user}, which must own the data directory; run: "
         f"mkdir -p {data_dir} && chown -R {user} {data_dir}"
     )
     with suppress(OSError):

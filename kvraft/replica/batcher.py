@@ -305,7 +305,10 @@ class Batcher:
 
     def _refusal(self, ahead: int) -> Denied:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
-        text = f"queue too long: {ahead} commands, {self._queue_bytes} bytes, {wait_ms} ms wait"
+        text = (
+            f"the write queue is too long: {ahead} commands are waiting, the queue holds "
+            f"{self._queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
+        )
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         if ahead >= self._congestion.room:

@@ -88,8 +88,8 @@ class Housekeeping:
         if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:
             return
         text = (
-            f"restarting to load a snapshot without the old state: {used >> 20} MiB of memory are "
-            f"in use, and the limit is {limit >> 20} MiB"
+            f"restarting to free memory before loading a snapshot: {used >> 20} MiB are in use, "
+            f"and the memory limit is {limit >> 20} MiB"
         )
         self._host.event(text, warning=True)
         self._host.start_again()

@@ -89,7 +89,7 @@ class Reconfiguration:
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change only one voter at a time")
         if not status.peers and not self._consensus.addresses()[status.name]:
             text = f"no other node can reach {status.name}"
-            advice = "start it with --peer-listen and an address of its machine first"
+            advice = "first restart that node with --peer-listen set to an address of its machine"
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
         lacking = None if before == after else self._lacking(after, status)
         if lacking is not None:
@@ -102,8 +102,8 @@ class Reconfiguration:
         if 2 * len(behind) < len(names):
             return None
         return (
-            f"the voters {', '.join(sorted(names))} would have no majority, because these members "
-            f"are unreachable or lagging: {', '.join(behind)}"
+            f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, "
+            f"because these members are unreachable or lagging: {', '.join(behind)}"
         )
 
     def _up_to_date(self, status: ConsensusStatus) -> set[str]:

@@ -229,8 +229,8 @@ def _created(
     if strange:
         raise MissingIdentity(
             f"{path}: no identity file, but the directory is not empty (it holds {strange[0]})",
-            "if this was the node's directory, keep it for inspection and start on an empty "
-            "directory with --rejoin",
+            "if this directory held the node's data, keep it for inspection, and start the node on "
+            "an empty directory with --rejoin",
         )
     identity = DirectoryIdentity(
         node_name=node_name, cluster_id=0, disk_id=new_disk_id, rejoining=rejoin, origin=0
@@ -250,7 +250,8 @@ def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None
                 owner = _read(disk, other).node_name
         if owner is not None:
             raise WrongDirectory(
-                f"{path}: the data of node {owner} is in {other}", "check --data-dir"
+                f"{path}: wrong directory; the data of node {owner} is in {other}",
+                "check --data-dir",
             )
 
 

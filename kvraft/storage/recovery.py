@@ -106,8 +106,8 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
             raise DamagedLog(
                 path,
                 segment.end,
-                f"log record {missing} is corrupt, and the record at offset {offset} proves that "
-                "it was durable, so this is not a torn write",
+                f"log record {missing} is corrupt. This is not a torn write: a later record, at "
+                f"offset {offset}, shows that record {missing} had already been synced to disk",
             )
 
 

@@ -171,7 +171,7 @@ def _described(disk: Reader, path: str) -> SnapshotFile:
     _, state_bytes, digest = _FOOTER.unpack_from(footer)
     found = SnapshotFile(disk, path, index, term, meta, state_bytes, digest)
     if found.file_bytes != size:
-        raise DamagedSnapshot(path, size, f"the file has {size} bytes, not {found.file_bytes}")
+        raise DamagedSnapshot(path, size, f"the file has {size} bytes; expected {found.file_bytes}")
     return found
 
 

@@ -124,7 +124,8 @@ def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines
         kv.add_members({"n2": str(free_addresses(1)[0])})
     n2.join(n1)
     n2.says(
-        "n2 gets no connection from some members: its address at n1 is wrong",
+        "n2 can connect to some members (n1), but they do not connect back: either they have a "
+        "wrong address for n2, or",
         "`kvraft member list`",
     )
 

@@ -300,7 +300,7 @@ def test_a_copied_cluster_with_one_address_of_production_harms_nothing(machines)
     until(lambda: len(writer.acknowledged) > 60)
     for copy in staging:  # the address of n3 is still production's
         copy.start([*staging, machines["n3"]])
-        copy.says("WARNING", "has a different disk than the registered one, or a copy of that disk")
+        copy.says("WARNING", "is not using the data directory that the cluster registered for it")
     written = len(writer.acknowledged)
     until(lambda: len(writer.acknowledged) > written + 50)
     acknowledged = writer.stop()
@@ -337,9 +337,10 @@ def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
     double.start(machines.of("n1 n2 n3"))
     double.says(
         "WARNING",
-        "n1 has a different disk than the registered one, or a copy of that disk; stop it",
+        "n1 is not using the data directory that the cluster registered for it: it has a "
+        "different disk, or runs on a copy of that directory; stop the node",
     )
-    machines["n2"].says("WARNING", "refused n1", "stop it if it is a copy")
+    machines["n2"].says("WARNING", "refused n1", "stop the node if it runs on a copy")
     put(machines["n1"], "k")
     machines["n1"].stop()
     machines["n1"].start(machines.of("n1 n2 n3"))  # a restart is none
@@ -355,7 +356,8 @@ def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
     double.start(machines.of("n1 n2 n3"))
     double.says(
         "WARNING",
-        "n1 has a different disk than the registered one, or a copy of that disk; stop it",
+        "n1 is not using the data directory that the cluster registered for it: it has a "
+        "different disk, or runs on a copy of that directory; stop the node",
     )
     double.stop()
     machines["n2"].stop()

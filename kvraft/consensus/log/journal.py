@@ -506,7 +506,7 @@ class Journal:
         if self.first_index > index and self.first_index > FIRST_INDEX:
             raise JournalError(
                 f"the log begins at entry {self.first_index}, but the snapshot ends at {index}: "
-                "the entries between are missing",
+                "the entries in between are missing",
                 "restore the complete data directory, or start the node with --rejoin",
             )
         if term > self.vote.term:

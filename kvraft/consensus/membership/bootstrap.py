@@ -81,8 +81,8 @@ def _data_of(hello: Hello, name: str) -> str | None:
     if hello.cluster_id:
         return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):
-        other = "with another disk of" if hello.members.get(name) else "without"
-        return f"has bootstrapped {other} {name}"
+        other = "with a different data directory for" if hello.members.get(name) else "without"
+        return f"has already bootstrapped a cluster {other} {name}"
     return None
 
 

@@ -86,7 +86,7 @@ class Diagnostics:
         if not peers:
             return []
         by_the_log = self._hello().is_configured or self._local.identity.addresses.join
-        where = "at" if by_the_log else "in --peers of"
+        where = "" if by_the_log else " in --peers"
         return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
 
     def _cluster_unknown(self, mine: Hello) -> list[Problem]:
@@ -98,7 +98,7 @@ class Diagnostics:
                 return [Code.NOT_ADDED.of(node=name, address=addresses.own or "HOST:PORT")]
             return [refusal.after(f"{name} is refused by {ANY_MEMBER}, at {addresses.join}: ")]
         if self._bootstrap.stranger is not None:
-            return [members_changed(self._bootstrap.stranger).after(f"{name} is empty, and ")]
+            return [members_changed(self._bootstrap.stranger).after(f"{name} has no data, and ")]
         if not addresses.join:
             return []
         return self._one_way() or [Code.JOIN_UNREACHABLE.of(node=name, address=addresses.join)]

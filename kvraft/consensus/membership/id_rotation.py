@@ -60,7 +60,7 @@ class DiskIdRotation:
             return
         self._draw()
         self._shared.runtime.wake()
-        text = "a copy of a member's directory is in use: the members rotate their disk IDs"
+        text = "a copy of a member's data directory is in use: rotating the disk IDs to lock it out"
         self._shared.runtime.event(text, warning=True)
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:

@@ -274,7 +274,9 @@ class Membership:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
             self._transition(Event.CONTRADICTED)
-            self._shared.runtime.event(f"this node stops participating: {reason}", warning=True)
+            self._shared.runtime.event(
+                f"this node stops voting and will exit: {reason}", warning=True
+            )
 
     def stop_permanently(self, reason: str) -> NoReturn:
         """Stop this node until an operator intervenes, as its data may be the only good copy."""
@@ -323,7 +325,7 @@ class Membership:
         self._transition(Event.BOOTSTRAPPED)
         self._greet_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
         self._shared.runtime.event(
-            f"{self._shared.name} may vote: it has recorded the initial members"
+            f"{self._shared.name} may vote: it has stored the initial member list"
         )
 
     def _greet_again(self) -> None:

@@ -34,7 +34,7 @@ class ClusterName:
             return None
         if self.name not in ("", name):
             return (
-                f"the cluster {name} cannot be renamed, but --cluster says {self.name}; "
+                f"--cluster is {self.name}, but the cluster is named {name} and cannot be renamed; "
                 f"{COPY_ADVICE}"
             )
         self._save(name)

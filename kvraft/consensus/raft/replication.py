@@ -43,7 +43,9 @@ class Proposals:
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         limit = self._shared.flow.append_bytes - OVERHEAD
         if len(payload) > limit:
-            raise ValueError(f"entry of {len(payload)} bytes exceeds {limit} (append_bytes)")
+            raise ValueError(
+                f"entry of {len(payload)} bytes exceeds the append_bytes limit {limit}"
+            )
         if self.holding:
             self._held.append((payload, done))
             return

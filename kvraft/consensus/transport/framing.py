@@ -662,7 +662,7 @@ def cause(error: OSError) -> str:
         return f"the peer does not use TLS, and this node does; {SAME_ON_ALL}"
     # asyncio raises this bare error when the peer closes during a TLS handshake.
     if type(error) is ConnectionResetError and not error.args:
-        return f"the peer closed the TLS handshake, and may not use TLS; {SAME_ON_ALL}"
+        return f"the peer closed the TLS handshake, and probably does not use TLS; {SAME_ON_ALL}"
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _NOT_YET_VALID:
         return "the peer's certificate is not valid yet: compare the clocks of both machines"
     if isinstance(error, ssl.SSLError) or not error.errno:

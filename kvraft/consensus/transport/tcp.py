@@ -303,7 +303,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def _take_answer(self, data: bytes) -> None:
         if self.ack is not None:
-            raise ProtocolError("the peer sent data on our outbound connection")
+            raise ProtocolError("the peer sent data on our outbound connection, which is send-only")
         answer = self._reader.feed(data)
         if answer is None:
             return

@@ -108,7 +108,10 @@ def invalid(detail: str, status: int = 400) -> ProblemError:
 def require_method(request: Request, *allowed: str) -> None:
     """Raise ProblemError (405) unless the request uses one of the allowed HTTP methods."""
     if request.method not in allowed:
-        text = f"cannot {request.method} here; use {' or '.join(allowed)} (curl -X {allowed[-1]})"
+        text = (
+            f"method {request.method} is not allowed for this path; use {' or '.join(allowed)} "
+            f"(curl -X {allowed[-1]})"
+        )
         headers = [("Allow", ", ".join(allowed))]
         raise ProblemError(405, "METHOD_NOT_ALLOWED", text, headers=headers)
 
@@ -154,7 +157,7 @@ def require_id(cluster_id: int, given: str | None) -> None:
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
         text = f"{CLUSTER_HEADER} is {given:.99}, but this node belongs to cluster {known}"
-        advice = "reload your data: another cluster's revisions, tokens and leases are invalid here"
+        advice = "read your data again: revisions, tokens and leases are valid in one cluster only"
         raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text, advice=advice)
 
 

@@ -123,7 +123,8 @@ def test_a_member_with_an_old_address_of_another_is_named_before_it_matters(clus
     cluster.network.reset("B", "A")
     cluster.run(cluster.settings.timing.rejoin_report_ms / 1000 + 1.0)
     assert status(cluster, "A").leader == status(cluster, "B").leader == "C"
-    assert "its address in --peers of B is wrong" in problems(cluster, "A")
+    told = "(B), but they do not connect back: either they have a wrong address for A in --peers"
+    assert told in problems(cluster, "A")
     assert not problems(cluster, "B")
     assert not problems(cluster, "C")
     cluster.heal()

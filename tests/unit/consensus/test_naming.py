@@ -21,7 +21,7 @@ def test_what_is_agreed_on_counts_from_then_on():
 def test_a_node_with_another_setting_stops_before_it_saves_anything():
     saved = []
     cluster = ClusterName("bank", saved.append)
-    assert "the cluster shop cannot be renamed, but --cluster says bank" in cluster.agree("shop")
+    assert "--cluster is bank, but the cluster is named shop and cannot" in cluster.agree("shop")
     assert (cluster.name, saved) == ("bank", [])
 
 

@@ -63,4 +63,4 @@ def test_a_rejoining_node_says_who_cannot_reach_it(world):
     rejoin(world, "B")
     world.run(6.0)
     said = process(world, "B").events
-    assert any("address in --peers of A is wrong" in text for text in said)
+    assert any("(A), but they do not" in text and "in --peers, or" in text for text in said)

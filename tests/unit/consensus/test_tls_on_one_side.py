@@ -34,7 +34,7 @@ async def test_both_logs_name_the_side_without_tls(contexts):
             ),
             (
                 secured,
-                "cannot reach b at .*: the peer closed the TLS handshake, and may not use TLS;",
+                "cannot reach b at .*: the peer closed the TLS handshake, and probably .* TLS;",
             ),
             (
                 plain,

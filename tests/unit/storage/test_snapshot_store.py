@@ -201,7 +201,7 @@ def test_bytes_missing_before_a_good_footer_are_noticed(path):
     whole = file.read_bytes()
     file.write_bytes(whole[:1_000] + whole[2_000:])
 
-    with pytest.raises(DamagedSnapshot, match=f"bytes, not {len(whole)}"):
+    with pytest.raises(DamagedSnapshot, match=f"bytes; expected {len(whole)}"):
         opened(path)
 
 

@@ -102,7 +102,7 @@ def test_a_mark_proves_that_the_last_batch_was_durable(directory):
     damaged[-FRAME_BYTES - 1] ^= 1
     path.write_bytes(damaged)
 
-    with pytest.raises(DamagedLog, match=r"log record 2 is corrupt, and .* offset 74 proves"):
+    with pytest.raises(DamagedLog, match=r"log record 2 is corrupt\. .* offset 74, shows"):
         opened(directory)
 
 
