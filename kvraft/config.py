@@ -607,7 +607,10 @@ def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Addr
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
-        raise ConfigError(f"--join and {other} conflict: a node either joins or bootstraps")
+        raise ConfigError(
+            f"--join and {other} conflict: a node either joins an existing cluster or bootstraps a "
+            "new one"
+        )
     if join is not None and (join == own or join.host in EVERY_ADDRESS):
         raise ConfigError(
             f"--join: {join} is this node; give the peer address of an existing member"
@@ -615,8 +618,8 @@ def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Addr
     if rejoin and restore:
         raise ConfigError(
             "--rejoin and --restore conflict: a node either rejoins a cluster or bootstraps a new "
-            "one. To override a configured `rejoin`, pass --restore as a flag, without the flag "
-            "--rejoin"
+            "one. If `rejoin` is set in the configuration, pass --restore as a flag (without "
+            "--rejoin) to override it"
         )
     return join is not None or rejoin, join
 
@@ -626,7 +629,7 @@ def _build(settings: Values) -> ServerConfig:
     dial = _value(settings, "dial") or {}
     for peer in dial:
         if (peers and peer not in peers) or peer == name:
-            raise ConfigError(f"--dial: {peer!r} is not another member of --peers")
+            raise ConfigError(f"--dial: {peer!r} must be in --peers and must not be this node")
     peer_listen, own = _for_peers(settings, peers.get(name))
     host = own or peers.get(name) or peer_listen or Address("127.0.0.1", PEER_PORT)
     listen, advertise = _for_clients(settings, host.host)

@@ -53,9 +53,9 @@ def wait_for_first_workers() -> None:
 def _warn_and_set_deadline() -> float:
     if "py-call-uwsgi-fork-hooks" not in _uwsgi.opt:
         _LOG.warning(
-            "a background thread uses kvraft in uWSGI's master process, and a worker that is "
-            "forked during one of its calls cannot connect: start uWSGI with --lazy-apps or "
-            "--py-call-uwsgi-fork-hooks"
+            "a background thread uses kvraft in uWSGI's master process. If uWSGI forks a worker "
+            "while that thread is calling kvraft, the worker will be unable to connect. Start "
+            "uWSGI with --lazy-apps or --py-call-uwsgi-fork-hooks"
         )
     return boot_time() + STARTUP_S
 

@@ -145,7 +145,7 @@ class OnceExecutor(BaseExecutor):
         for each in dispatcher.due:
             if not each.recurs and not each.is_over:
                 self._logger.warning(
-                    'Job "%s" is due, but may not run because this scheduler is shutting down',
+                    'Job "%s" is due, but might not run because this scheduler is shutting down',
                     each.job.name,
                 )
         self._wakeup.set()

@@ -110,7 +110,8 @@ def check_grpc() -> None:
     """Raise ClientClosed if a fork has left gRPC in a state in which it can hang."""
     if _forks.is_grpc_broken:
         raise ClientClosed(
-            "this process cannot connect: it was forked without Python's fork hooks while its "
-            "parent had an open connection, and gRPC would hang. Start uWSGI with --lazy-apps or "
-            "--py-call-uwsgi-fork-hooks, or close the parent's clients before the fork"
+            "this process cannot connect, because gRPC would hang. The process was forked while "
+            "its parent had an open connection, and Python's fork hooks did not run. Start uWSGI "
+            "with --lazy-apps or --py-call-uwsgi-fork-hooks, or close the parent's clients before "
+            "the fork"
         )

@@ -158,9 +158,9 @@ class Digests(NamedTuple):
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
         if recorded.fingerprint and self.fingerprint not in accepted:
             raise KeyReused(
-                f"{marker!r}: the key was used with another object or secret that converts to the "
-                "same text, or the object has changed since the first call. Use the object's ID "
-                "as the idempotency key"
+                f"{marker!r}: this idempotency key was first used with another object or secret "
+                "that converts to the same text, or with an object that has changed since. Use the "
+                "object's ID as the idempotency key"
             )
         has_equal_arguments = self.arguments and self.arguments == recorded.arguments
         if self.request != recorded.request and not has_equal_arguments:
@@ -395,7 +395,8 @@ def text_of(what: str, given: object) -> str:
     found = str(given) if plain is None else plain.decode(errors="surrogateescape")
     if given is None or not found:
         raise InvalidRequest(
-            f"{what} is {given!r}, so unrelated calls would share one idempotency key"
+            f"{what} is {given!r}, which is not allowed in an idempotency key, because unrelated "
+            "calls would then share one key"
         )
     # Detect Python's default repr, as of functions and request objects, which does not identify the
     # object across calls.
@@ -403,6 +404,7 @@ def text_of(what: str, given: object) -> str:
     if plain is None and (is_shown or isinstance(given, dict | set | frozenset)):
         kind = type(given).__name__
         raise InvalidRequest(
-            f"{what} is a {kind}, which has no stable text form for a key: use its ID"
+            f"{what} is a {kind}, which cannot be used in an idempotency key, because its text "
+            "form can differ between calls: use its ID instead"
         )
     return found

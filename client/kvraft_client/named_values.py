@@ -42,4 +42,7 @@ class NamedValues(Values):
         """Reject values without a matching placeholder, which usually indicate a misspelt name."""
         if self._unused:
             names = ", ".join(f":{each}" for each in sorted(map(str, self._unused)))
-            raise InvalidRequest(f"no condition or action uses these values: {names}")
+            raise InvalidRequest(
+                "values were passed for placeholders, but no condition or action uses these "
+                f"values: {names}"
+            )

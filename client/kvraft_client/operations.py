@@ -198,7 +198,10 @@ def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
         operations: The operations. Any other object raises a TypeError.
     """
     if isinstance(operations, Operation):
-        raise TypeError("a transaction takes a list of operations: then=[operation]")
+        raise TypeError(
+            "a transaction takes a list of operations, not a single operation: write "
+            "then=[operation]"
+        )
     # Copy the operations first, because a generator can be consumed only once.
     given = tuple(operations)
     for each in given:
@@ -231,7 +234,9 @@ def some_prefix(prefix: Data) -> bytes:
     """
     encoded = as_prefix(prefix)
     if not encoded:
-        raise InvalidRequest("the prefix is empty: that would delete everything")
+        raise InvalidRequest(
+            "the prefix is empty, which is not allowed because it would delete everything"
+        )
     return encoded
 
 
@@ -244,5 +249,8 @@ def some_range(start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
     """
     span = as_range(start, end)
     if not span.start and not span.HasField("end"):
-        raise InvalidRequest("the range has no bound: that would delete everything")
+        raise InvalidRequest(
+            "the range needs a start or an end, because a range with no bound would delete "
+            "everything"
+        )
     return span

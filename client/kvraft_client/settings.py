@@ -84,8 +84,8 @@ class Settings(Mapping[str, str]):
         text = self._copy.prefix.decode(errors="replace")
         if text[-1:].isalnum():
             raise InvalidRequest(
-                f"the prefix {text!r} must end with a separator, because otherwise setting names "
-                f"would start with the separator: write {text + '/'!r}"
+                f"the prefix {text!r} must end with a separator, or the separator would become "
+                f"part of each setting's name: write {text + '/'!r}"
             )
         self._endpoints = endpoints
         self._fallback = None if fallback is None else dict(fallback)

@@ -381,7 +381,7 @@ BAD = [
     (["--data-dir", "%HOME%/kv"], "--data-dir: variables are not expanded here"),
     (["--data-dir", "`pwd`/kv"], "--data-dir: variables are not expanded here"),
     (["--data-dir", "{{ folder }}"], "--data-dir: variables are not expanded here"),
-    (["--dial", "n1=h:1"], "--dial: 'n1' is not another member"),
+    (["--dial", "n1=h:1"], "--dial: 'n1' must be in --peers and must not be this node"),
     (["--rejoin", "--restore", "f"], "--rejoin and --restore"),
     (["--peer-tls-optional"], "--peer-tls-optional needs --peer-tls-ca"),
     (["--client-tls-ca", "f"], "--client-tls-ca: there is no file f|--client-tls-cert is missing"),

@@ -90,8 +90,9 @@ class AsyncAnnouncement(ProcessLocal):
     async def _write(self, lease: AsyncLease) -> None:
         if not await self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):
             _LOG.warning(
-                "announced key %r already exists and is overwritten. It belongs to an earlier run "
-                "or to another process; each running process needs its own key",
+                "announced key %r already exists and will be overwritten. Either an earlier run "
+                "of this program left it behind, or another process uses the same key. Give each "
+                "running process its own key",
                 self.key,
             )
             await self._client.put(self.key, self.value, lease=lease)
@@ -124,7 +125,9 @@ class AsyncAnnouncement(ProcessLocal):
                 await backend.wait(self._stopping, POLL_S)
             else:
                 _LOG.warning(
-                    "announced key %r expired with its lease and was announced again", self.key
+                    "announced key %r was deleted when its lease expired, and was announced again "
+                    "with a new lease",
+                    self.key,
                 )
                 return
 

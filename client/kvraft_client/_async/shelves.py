@@ -45,8 +45,8 @@ class AsyncLeasePool:
         """Return the ID of a shared lease for a new key that should expire after `keep` seconds."""
         if not await self._gate.acquire(keep):
             raise Unavailable(
-                "cannot store the call's result: timed out waiting for the lease that expires the "
-                "result"
+                "cannot store the call's result: timed out while obtaining a lease for the "
+                "result's expiry"
             )
         try:
             full = self._current.get(keep)

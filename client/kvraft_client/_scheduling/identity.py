@@ -44,8 +44,9 @@ def name_of(job: Any) -> str:
     given = f" {job.args}{job.kwargs}" if job.args or job.kwargs else ""
     if "<lambda>" in where or " at 0x" in given:
         raise InvalidRequest(
-            f"job {job.name!r} cannot be shared between processes, because its function and "
-            "arguments do not give it a stable name: pass an ID with add_job(..., id=NAME)"
+            f"job {job.name!r} cannot be shared between processes, because no stable job ID can be "
+            "derived from a lambda or from arguments that print as memory addresses: pass an ID "
+            "with add_job(..., id=NAME)"
         )
     return f"{where}{given} {job.trigger}"
 

@@ -78,9 +78,9 @@ class Roster:
         if other == task or (common.state["until"] or 0) <= now.timestamp():
             return common, common.last
         _LOG.warning(
-            "entry %r of schedule %r has task %s in this beat process, but task %s in another, so "
-            "both tasks will be sent. If the processes belong to different applications, give each "
-            "application its own kvraft_schedule_name",
+            "entry %r of schedule %r has task %s in this Celery beat process, but task %s in "
+            "another beat process. Both tasks will be sent. If the processes belong to different "
+            "applications, give each application its own kvraft_schedule_name",
             name,
             self._schedule.name,
             task,

@@ -252,7 +252,8 @@ class _Handler:
         if not self._complete.is_set():
             task.result()
             raise IncompleteResponse(
-                f"the application returned after {self.size} bytes of the body"
+                "the response is incomplete: the application returned after sending only "
+                f"{self.size} bytes of the body"
             )
         response = self._take_unsent()
         if response.announced_size is None and (self._is_stream or not self.size):

@@ -63,8 +63,9 @@ def fingerprint_of(*parts: object) -> str:
             ) from error
         if any(len(each) > 1 and repr(each) in str(part) for each in content.sets):
             warn(
-                "the call may run twice, because its idempotency key contains a set, which each "
-                "process can print in a different order: convert the set with sorted()"
+                "the call may run twice, because its idempotency key contains a set. The items of "
+                "a set can print in a different order in each process, which changes the key. "
+                "Convert the set with sorted()"
             )
     return _digest(found) if found else ""
 
@@ -308,8 +309,9 @@ def fingerprint(arguments: dict[str, Any]) -> str:
             text = json.dumps(value, default=_plain, sort_keys=True)
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(
-                f"the argument {name!r} cannot be compared between calls ({error}): if the "
-                "argument may differ in a repeated call, add it to ignore="
+                f"the argument {name!r} cannot be compared between calls that use the same "
+                f"idempotency key ({error}). To exclude the argument from the comparison, add it "
+                "to ignore="
             ) from error
         found.update(f"{name}={text}\n".encode())
     return found.hexdigest()[:32]

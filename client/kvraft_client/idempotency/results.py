@@ -122,8 +122,9 @@ class AnnotatedResults(JsonResults):
         name = type(result).__name__
         if not is_same(result, load(self._annotation, done.answer, name)):
             raise TypeError(
-                f"the {name} would come back altered. Common causes are a secret, an excluded "
-                "field, a private attribute and a class that the annotation does not name"
+                f"the returned {name} would change when it is stored as JSON and loaded again. "
+                "Common causes are a secret, an excluded field, a private attribute and a class "
+                "that the annotation does not name"
             )
         return replace(done, answer_type=name)
 
@@ -134,9 +135,9 @@ class AnnotatedResults(JsonResults):
         if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
             self._should_advise = False
             _LOG.warning(
-                "callers of %s get its pydantic models as dictionaries, not as the annotated type "
-                "%s. Pass typed=True to @idempotent to get the models, or typed=False to keep the "
-                "dictionaries",
+                "%s returns pydantic models, but its callers receive dictionaries instead of the "
+                "annotated type %s. Pass typed=True to @idempotent to get the models, or "
+                "typed=False to keep the dictionaries",
                 getattr(self._function, "__qualname__", self._function),
                 self._annotation,
             )
@@ -185,8 +186,8 @@ def _check_json_form(value: Any) -> None:
     has_shrunk = len(list(walk(rebuilt))) < len(parts)
     if has_shrunk or any(is_secret(each) or _unstored(each) for each in parts):
         raise TypeError(
-            f"the JSON form of the {type(value).__name__} lacks a secret, an excluded field, a "
-            "private attribute or the fields of a subclass"
+            f"converting the {type(value).__name__} to JSON loses data, such as a secret, an "
+            "excluded field, a private attribute or the fields of a subclass"
         )
 
 
@@ -205,7 +206,10 @@ def _check_unverified(value: Any, data: Any) -> None:
     """
     for each in walk(value):
         if is_secret(each) and each.get_secret_value() in (_MASK, _MASK.encode()):
-            raise TypeError("the stored result contains asterisks instead of a secret's value")
+            raise TypeError(
+                "the stored result contains asterisks instead of a secret's value, because the "
+                "secret was masked when it was stored"
+            )
         if missing := _unstored(each):
             raise TypeError(f"the stored result lacks {type(each).__name__}.{min(missing)}")
     if _has_more_fields(data, dump(value)):

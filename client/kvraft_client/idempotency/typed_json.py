@@ -112,7 +112,7 @@ def _load_first(members: tuple[Any, ...], data: Any, class_name: str) -> Any:
         with suppress(*_MISMATCH):
             found.append(load(each, data))
     if not found:
-        raise TypeError(f"the data fits none of {members}")
+        raise TypeError(f"the stored JSON value fits none of the types {members}")
     return max(found, key=lambda each: (type(each).__name__ == class_name, dump(each) == data))
 
 
@@ -120,7 +120,7 @@ def _load_choice(choices: abc.Iterable[object], data: Any) -> Any:
     for each in choices:
         if dump(each) == data:
             return each
-    raise ValueError(f"the data matches none of {choices}")
+    raise ValueError(f"the stored JSON value matches none of the allowed values {choices}")
 
 
 def _load_instance(kind: Any, arguments: tuple[Any, ...], data: Any) -> Any:
@@ -146,7 +146,9 @@ def _load_scalar(kind: Any, data: Any) -> Any:
     # A function annotated with Decimal can return an int, such as `sum([])`.
     if kind is Decimal and isinstance(data, int):
         return Decimal(data)
-    raise TypeError(f"{type(data).__name__} data does not fit {kind.__name__}")
+    raise TypeError(
+        f"cannot convert a stored {type(data).__name__} to the annotated type {kind.__name__}"
+    )
 
 
 def _load_model(kind: Any, data: Any) -> Any:

@@ -213,7 +213,7 @@ class MemoryStore:
             if cls._all:
                 return [*cls._all.values()][-1]
             _LOG.warning(
-                "the endpoint memory: is for tests only: all data is lost when this process exits"
+                "the endpoint `memory:` is for tests only: all data is lost when this process exits"
             )
             made = cls()
             stand_ins.add(made.endpoints)

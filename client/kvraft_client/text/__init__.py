@@ -331,7 +331,9 @@ class _Reading:
             return actions.set(scalar)
         if type(scalar) is not int:
             self._fail(
-                "without a JSON pointer, value can be set only to a string or an integer", given
+                "`value` can be set only to a string or an integer; other JSON types need a JSON "
+                "pointer",
+                given,
             )
         return actions.set(str(scalar))
 
@@ -344,7 +346,9 @@ class _Reading:
         if number is not None:
             if not before:
                 self._fail(
-                    "without a JSON pointer, only an integer can be added or subtracted", token
+                    "only an integer can be added to or subtracted from `value`; other numbers "
+                    "need a JSON pointer",
+                    token,
                 )
             return actions.json_add(self._pointer(before[0]), sign * number)
         delta = self._integer(token, sign)

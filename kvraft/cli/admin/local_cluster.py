@@ -268,7 +268,8 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
     if 2 * len(set(names)) > len(known):
         raise ClusterError(
             f"cannot use --rejoin for {len(set(names))} of {len(known)} nodes, because a majority "
-            "of the nodes must still have their data; restore a backup with --restore"
+            "of the nodes must still have their data. To recover the cluster, restore a backup "
+            "with --restore"
         )
 
 

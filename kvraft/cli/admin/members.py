@@ -224,7 +224,8 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
     if voters == [old]:
         raise InvalidRequest(
             f"cannot replace {old}, the only voter: add two members (kvraft member add), then "
-            f"remove {old}. To return to one node, also remove another member with --single"
+            f"remove {old}. If you want a single node again, then remove one of the new members "
+            "with --single"
         )
     is_same = (old, found[old].peer_address) == (name, address)
     if (
@@ -234,8 +235,9 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
         and _goes_first(found[old], name, address)
     ):
         raise InvalidRequest(
-            f"{old} would have to be removed first, which would leave a single voter: give the new "
-            "member another name and address, or add a third member first"
+            f"cannot reuse the name or address of {old}: {old} would have to be removed first, "
+            "which would leave a single voter. Give the new member another name and address, or "
+            "add a third member first"
         )
 
 
@@ -328,7 +330,7 @@ def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
     """Raise an error if a new member was removed meanwhile, or joined from another address."""
     for name, address in new.items():
         if name not in found:
-            raise InvalidRequest(f"another client has removed {name} in the meantime{also}")
+            raise InvalidRequest(f"another client has removed {name} after it was added{also}")
         if found[name].peer_address != address:
             raise InvalidRequest(
                 f"{name} was added at {address}, but a node with that name has joined from "

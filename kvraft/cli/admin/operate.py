@@ -148,7 +148,7 @@ def resume(
         reason = resume_directory(str(data_dir))
     except StorageError as error:
         raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
-    text = f"the node in {data_dir} may start again; it had stopped because {reason}"
+    text = f"the node in {data_dir} can now be started again; it had stopped because {reason}"
     typer.echo(printable(text))
 
 

@@ -110,7 +110,10 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
         within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
         if within is None and set(document) <= {"header", "count"} and document:
             if document.get("count") not in _UNSET:
-                raise ExportError("the export has only a count of keys: omit etcd's count_only")
+                raise ExportError(
+                    "the export has only a count of keys, not the keys themselves: export from "
+                    "etcd again without count_only"
+                )
             entries = []  # etcd omits the list if no key matched
         else:
             entries = [document] if within is None else document[within]

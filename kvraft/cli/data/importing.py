@@ -203,7 +203,7 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
         note(f"{file} has only some of the keys: it was exported with a limit or a delimiter")
     if export.leased:
         count = count_of_keys(export.leased)
-        note(f"leases are not loaded, so {count} with a lease will not expire after the import")
+        note(f"leases are not loaded, so {count} with a lease in the file will never expire")
     if export.flagged:
         note(
             f"Consul flags are not loaded: the file has {count_of_keys(export.flagged)} with flags"

@@ -44,7 +44,7 @@ def set_guard(
     """
     guarded = _guarded(first, prefix)
     if (lock is None) != per_key:
-        raise typer.BadParameter("give --lock L or --per-key")
+        raise typer.BadParameter("give --lock L or --per-key, but not both")
     with settings.client() as kv:
         kv.guard(
             prefix_of(guarded),

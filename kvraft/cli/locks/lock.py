@@ -68,7 +68,10 @@ class LockPage(Page):
         if command and "--" not in words:
             behind = words[words.index(command[0], words.index(ctx.params["name"]) + 1) :]
             if taken := [word for word in behind if word.startswith("-") and word != "-"]:
-                note(f"kvraft took {' '.join(taken)} as its own option; put -- before COMMAND")
+                note(
+                    f"kvraft took {' '.join(taken)} as its own option; to pass options to COMMAND, "
+                    "put -- before COMMAND"
+                )
         return rest
 
 
@@ -142,4 +145,7 @@ def _refuse_own(kv: "Client", name: str) -> None:
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
         return
     if kv.check_fence(name, int(token)):  # the inherited fencing token may be outdated
-        raise AlreadyHeld(f"{name!r} is already held by the enclosing kvraft lock command")
+        raise AlreadyHeld(
+            f"{name!r} is already held by the enclosing kvraft lock command, which started this "
+            "process"
+        )

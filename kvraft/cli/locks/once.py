@@ -183,7 +183,9 @@ def _key_of(per: Period | None, timezone: str | None, one: str | None) -> str:
     if per is not None and one is None:
         return period_key(per, datetime.now(UTC), UTC if timezone is None else _zone(timezone))
     if per is not None or one is None:
-        raise typer.BadParameter("give --per day (or minute, hour, week, month), or --for KEY")
+        raise typer.BadParameter(
+            "give --per day (or minute, hour, week, month), or --for KEY, but not both"
+        )
     if timezone is not None:
         raise typer.BadParameter("--timezone applies only to --per: leave it out with --for")
     return one

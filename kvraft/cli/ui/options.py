@@ -131,7 +131,10 @@ class Settings:
         from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415
 
         if os.environ.get(NODES_CA) and not any(self._tls_files().values()):
-            note(f"TLS is not enabled, because only nodes read {NODES_CA}; set KVRAFT_TLS_CA")
+            note(
+                f"TLS is not enabled, because only nodes read {NODES_CA}. To enable TLS for this "
+                "command, set KVRAFT_TLS_CA"
+            )
         timeout = DEFAULT_TIMEOUT_S if self.timeout is None else self.timeout
         return {"timeout": timeout, **self.access}
 

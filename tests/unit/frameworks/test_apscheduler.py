@@ -329,7 +329,7 @@ def test_a_job_that_an_outage_keeps_from_running_is_reported_at_shutdown(kvraft_
         one.add_job(int, id="late", name="late")
         until(lambda: any(each.job.id == "late" for each in dispatcher_of(one).due))
         one.shutdown(wait=False)
-    assert 'Job "late" is due, but may not run' in caplog.text
+    assert 'Job "late" is due, but might not run' in caplog.text
 
 
 def test_an_executor_can_be_removed_before_the_start():

@@ -128,9 +128,9 @@ class AsyncFencedRow:
         if count is None or count < 0:
             raise TypeError(
                 f"cannot tell whether {self._sql.label} was written, because "
-                f"{type(self._db).__name__} reported no rowcount: pass a DB-API cursor, turn "
-                "off the driver's pipeline mode, and do not mix synchronous and asynchronous "
-                "clients and drivers"
+                f"{type(self._db).__name__} reported no rowcount. Pass a DB-API cursor that is not "
+                "in pipeline mode. The kvraft client and the database driver must be both "
+                "synchronous or both asynchronous"
             )
         if count > 1:
             raise self._sql.ambiguous(count)

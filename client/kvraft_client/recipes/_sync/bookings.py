@@ -98,7 +98,8 @@ class Bookings:
         found = [each.key for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:
             raise KeyReused(
-                f"order {order!r} already has {len(found)} seats, but this call asks for {places}"
+                f"order {order!r} already has {len(found)} seats, but this call asks for {places}: "
+                "a repeated booking must ask for the same number of seats"
             )
         return bool(found)
 
