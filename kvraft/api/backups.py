@@ -54,7 +54,7 @@ class Backups:
             async for response in backup.parts():
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
-            if cut_off_ms is None:  # a backup taken without a quorum may be stale, so skip it
+            if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it
                 self.last_sent_s = time.time()
         except TimeoutError:
             text = f"backup aborted: the client read nothing for {calls.limits.backup_stall_ms} ms"
@@ -63,7 +63,7 @@ class Backups:
             backup.close()
 
     async def _cut_off_ms(self) -> int | None:
-        """Return the time since this node last reached a quorum, or None if it is up to date."""
+        """Return the time since this node last reached a quorum; None if the node is up to date."""
         node = self._node
         barrier = partial(node.read_barrier, node.now() + READ_S)
         if node.quorum_reachable() and await future_of(barrier) is None:

@@ -22,16 +22,15 @@ from kvraft.v1 import kv_pb2
 R = TypeVar("R", bound=Result)
 
 # -- Calls: the work for the node, and the function that writes the response
-#
-# A call describes the work for one request. Unary handlers and pipeline streams use the same call
-# objects: a unary handler awaits the result, and a pipeline gets the result through a callback.
+# A call object describes the read or write that one request asks for. A unary handler executes the
+# call and awaits the result. A pipeline stream executes the same call, but gets a callback.
 
 
 Into = TypeVar("Into")
 
 
 class CommandCall(NamedTuple, Generic[Into]):
-    """A call that submits a command to the Raft log, with a function that writes the response."""
+    """An API call that submits a command to the Raft log. `write` builds the response."""
 
     command: Command
     write: Callable[[Into, Answer | Denied], None]
@@ -173,7 +172,7 @@ class OpenStreams:
 def answering(
     begin: Callable[[Any, Given], UnaryCall[Into]], response_type: type[Into]
 ) -> Callable[[Any, Given, RequestContext], Awaitable[Into]]:
-    """Decorate a service method: the handler runs the read or write that the method describes."""
+    """Turn a method that only describes a read or write into a handler that executes it."""
 
     async def handle(service: Any, request: Given, context: RequestContext) -> Into:
         calls: Calls = service.calls

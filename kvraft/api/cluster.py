@@ -272,7 +272,6 @@ class ClusterService:
         return await self._gateway.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
-        """Yield each limit that can be changed, with its value, default and allowed range."""
         usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
         for name, (least, most) in CHANGEABLE.items():
             now = getattr(limits, name) or self._node.status().state_limit_bytes
@@ -285,7 +284,8 @@ class ClusterService:
         answer = await self.calls.submit(context, SetLimits(limits))
         response = cluster_pb2.SetLimitsResponse()
         result = self.calls.result_of(response.header, answer, LimitsResult)
-        # A result forwarded by the leader lacks the newer limits, so copy them from the request.
+        # The leader's reply to a follower omits limits added after kvraft 0.1, so take their values
+        # from the request.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         response.limits.extend(self._shown(replace(result.limits, **newer)))
         return response
@@ -347,7 +347,7 @@ class ClusterService:
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
     ) -> cluster_pb2.GuardPrefixResponse:
         """Require the fencing token of a lock's exclusive holder for writes under a prefix."""
-        if not request.HasField("guard"):  # an empty guard would unguard the empty prefix
+        if not request.HasField("guard"):  # the default value would unprotect the prefix ""
             raise invalid("the request must set the field `guard`")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)

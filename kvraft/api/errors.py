@@ -98,8 +98,8 @@ EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
     Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
 }
-"""Plainer summaries and advice for some errors of the state machine. The original messages are part
-of the hashed state and cannot be reworded, so clients get them after the summary.
+"""Summaries and advice that are sent to clients in front of some state machine errors. Those errors
+cannot be reworded, because their text is stored in the replicated state.
 """
 
 

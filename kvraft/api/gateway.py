@@ -1,7 +1,7 @@
 """The interface between request handlers and the node: submit, read, watch and acquire.
 
 Each operation takes the request context, and raises CallError if the request cannot start. The node
-delivers each result through a callback, exactly once, so pipelines need no task per call.
+delivers each result exactly once, through a callback, which avoids one asyncio task per request.
 """
 
 import asyncio
@@ -197,14 +197,13 @@ class Gateway:
     def _is_local(self, options: ReadOptions) -> bool:
         """Return whether the local state can serve a read without a read barrier."""
         if self._node.machine.revision < max(options.min_revision, options.revision or 0):
-            return False  # this node may lag; a read barrier shows whether the revision exists
+            return False  # this node may be lagging, so check with a read barrier
         if options.revision is not None:
             return True
         is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
         return options.serializable and is_fresh
 
     def _state(self, options: ReadOptions, denied: Denied | None) -> StateMachine:
-        """Return the state machine; raise CallError if it cannot serve the requested read."""
         if denied is not None:
             raise denied_error(denied)
         machine = self._node.machine

@@ -43,7 +43,7 @@ class Health:
             if self._timer is None:
                 self._poll()
             while True:
-                # Fetch the asyncio event first, so that a health change during `report` is seen.
+                # Take the asyncio event before reporting, or a change could go unnoticed.
                 changed, is_last = self._changed, self.is_stopped
                 await report()
                 if is_last:
@@ -65,7 +65,6 @@ class Health:
         return self._known_problem() or (behind if self._is_behind else None)
 
     def _read(self) -> asyncio.Future[None]:
-        """Start a read barrier, or return the future of the barrier in progress."""
         if self._reading is None or self._reading.done():
             node, reading = self._node, asyncio.get_running_loop().create_future()
             self._reading, self._read_at = reading, node.now()

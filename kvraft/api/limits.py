@@ -18,7 +18,9 @@ class ServiceLimits:
     the error before it gives up.
     """
     answer_early_part: float = 0.1
-    """A node reports a timeout early by at most this fraction of the request's timeout."""
+    """A node reports a timeout shortly before the client's deadline. This setting caps that safety
+    margin, as a fraction of the request's timeout.
+    """
     wire_rounding_part: float = 0.01
     """Fraction subtracted from a client's timeout, because gRPC rounds timeouts up (measured: to 10
     ms above 1 s, and to 100 ms above 10 s).
@@ -101,8 +103,8 @@ class ServiceLimits:
     """
     accepts: int = 16
     """Number of calls of each unary gRPC method that a node can accept per event loop iteration.
-    Accepting several calls at once improves batching: with 64 clients, a log entry held about 18
-    commands with values of 8 to 64, but only two or three commands with a value of 1.
+    Higher values improve batching. With 64 clients, a setting of 1 gave two or three commands per
+    log entry, and settings from 8 to 64 gave about 18.
     """
     keepalive_ms: int = 10_000
     """A node pings a gRPC connection after it has been idle for this long."""

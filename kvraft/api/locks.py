@@ -193,7 +193,7 @@ class LockService:
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
         is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
-            # Record the final state before sending it, because even a failed send may arrive.
+            # Mark the result as delivered now: the client may get it even if the send fails.
             waiter.finish()
         return is_last
 

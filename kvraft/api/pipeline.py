@@ -1,10 +1,10 @@
-"""KVService.Pipeline: many calls on one gRPC stream, without a task or a message per call.
+"""KVService.Pipeline: multiplexes many calls on one gRPC stream, to save per-call overhead.
 
-Calls start in the order of arrival, except that the reads of a message start together, after its
-other calls. Replies that are ready in the same event loop iteration share one message. The number
-of unanswered calls per stream is limited, and a client that stops reading replies is disconnected.
-A lock request (Acquire) gets a reply for each change of its state, but counts as unanswered only
-until its first reply.
+Calls start in the order of arrival, except that the reads in one message start together, after the
+message's other calls. Replies that are ready at the same time are sent in one message.
+
+The number of unanswered calls per stream is limited, and a client that stops reading replies is
+disconnected. A lock request gets a reply at each state change, and is answered by the first.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
-"""The types of calls that an overloaded node rejects without parsing them. Rejections must be much
-cheaper than writes, or the node would have no time left for writes.
+"""The types of calls that an overloaded node rejects without parsing them. Rejecting a call must be
+very cheap, or the node would have no time left for the writes that it has accepted.
 """
 _Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier."""
@@ -67,7 +67,7 @@ class Pipelines(OpenStreams):
             kind: next(getattr(each, kind) for each in services if hasattr(each, kind))
             for kind in PIPELINE_KINDS
         }
-        """The handler for each type of pipelined call, by the call's protobuf field name."""
+        """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
         self.slicing = asyncio.Lock()
         """Makes streams with large messages take turns, one stream per event loop iteration."""
 
@@ -120,7 +120,7 @@ class PipelineStream:
         """IDs of the calls that have no reply yet."""
         self._open_bytes = 0
         self._followed: dict[int, Waiter] = {}
-        """The Acquire calls, which can get several replies, by call ID."""
+        """Pending lock requests by call ID. Unlike other calls, they can get several replies."""
         self.finished: deque[_Call] = deque()
         """Finished calls whose reply has not been sent yet."""
         self._refused: list[int] = []
@@ -148,7 +148,7 @@ class PipelineStream:
         client can therefore treat every call without a reply as not applied.
         """
         self._reader = reader = asyncio.create_task(self._read(requests))
-        # Use a callback, which runs even if the task is cancelled before it starts.
+        # A done callback runs even if the task is cancelled before it starts.
         reader.add_done_callback(lambda _: self.news.set())
         try:
             while self._has_work(reader):
@@ -207,7 +207,6 @@ class PipelineStream:
             self._end = self._end or error
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
-        """Start the calls of one message in order, yielding to the event loop every few ms."""
         limits, clock = self._limits, self._gateway.now
         refused, overload = self._refused, self._gateway.overload
         piped = self._traffic.piped
@@ -243,7 +242,7 @@ class PipelineStream:
                     call.finish(error)
                 waiter = call.waiter
                 if call.outcome is not None or (waiter is not None and waiter.ended is not None):
-                    # The call may have been rejected, so check for overload again.
+                    # Overload may be why this call finished at once, so check the load again.
                     overload = self._gateway.overload
         finally:
             self._begin_reads(reads)
@@ -277,13 +276,12 @@ class PipelineStream:
                 _finish(group, error)
 
     def _replies(self) -> kv_pb2.PipelineResponse:
-        """Build the next message from the replies to finished calls, up to the size limit."""
         response = kv_pb2.PipelineResponse()
         left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
         while self.finished and left > 0:
             call = self.finished.popleft()
             if call.waiter is not None and not call.waiter.has_news:
-                continue  # an earlier reply already reported the current state
+                continue  # the client already knows this lock request's current state
             reply = call.partial or response.replies.add(id=call.call_id)
             end = OK
             try:
@@ -357,7 +355,7 @@ class PipelineStream:
             work.write(into, outcome)
             return True
         assert callable(outcome), "a read gets access to the state"
-        # Reading later than the read barrier is still linearizable, as the state only gets newer.
+        # The state only gets newer after the read barrier, so a delayed read is still linearizable.
         return work.write(into, outcome()) is not False
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
@@ -377,7 +375,6 @@ class PipelineStream:
             self._writer = None
 
     def _check_stall(self) -> None:
-        """Cancel a blocked send if the client has not read any reply within the stall timeout."""
         self._stall_timer = None
         if self._writer is None:
             return

@@ -79,10 +79,9 @@ def page_limit(asked: int, most: int) -> int:
 
 
 # -- Conditions
-#
-# Conditions are validated later, with their command. Clauses and operands are also counted during
-# conversion, so that an oversized condition is rejected early. Recursion is safe, because protobuf
-# limits nesting to 100 levels.
+# Conditions are fully validated later, with their command. The conversion from protobuf only counts
+# clauses and operands, to reject an oversized condition early. The conversion can safely recurse,
+# because protobuf limits nesting to 100 levels.
 
 
 TARGETS: Final = {each.value: each for each in Target}

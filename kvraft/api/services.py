@@ -56,7 +56,7 @@ class Method:
         self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
 
     def decode(self, data: bytes) -> Any:
-        """Decode a request. If that fails, return a placeholder that the handler will reject."""
+        """Decode a request. A malformed one becomes a marker object, which the handler rejects."""
         try:
             return self.request.FromString(data)
         except DecodeError:

@@ -41,7 +41,6 @@ PIPELINE_KINDS: Final[Mapping[str, type]] = {
 
 
 def _counted_methods() -> Iterator[tuple[type, str]]:
-    """Yield the request type and name of each method that is unary or can be pipelined."""
     for file in (kv_pb2, lease_pb2, lock_pb2, session_pb2, cluster_pb2):
         for service in file.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
@@ -69,7 +68,9 @@ class Method:
 
 
 def end_of(error: CallError) -> str:
-    """Return the metric label for a failed request: UNKNOWN_RESULT if it may have been applied."""
+    """Return a failed request's metric label: UNKNOWN_RESULT if a write may have been applied,
+    otherwise the error reason.
+    """
     unknown = error.outcome is Outcome.UNKNOWN
     return Reason.UNKNOWN_RESULT.value if unknown else error.reason.value
 
@@ -107,7 +108,7 @@ class SlowLog:
         self._unlogged = 0
 
     def add(self, method: str, began: float, now: float, log_index: int | None) -> None:
-        """Record a slow request. `log_index` is the write's log index (0 if unknown), or None."""
+        """Record a slow request. `log_index` is None for a read, and 0 if it is unknown."""
         if now < self._next:
             self._unlogged += 1
             return

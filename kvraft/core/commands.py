@@ -64,7 +64,7 @@ class Reason(StrEnum):
     TOO_LARGE = "TOO_LARGE"
     TTL_OUT_OF_RANGE = "TTL_OUT_OF_RANGE"
     TOO_MANY_ENTRIES = "TOO_MANY_ENTRIES"
-    # The current state does not allow the request.
+    # Errors that depend on the store's current state.
     LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
     LEASE_EXISTS = "LEASE_EXISTS"
     LEASE_FULL = "LEASE_FULL"
@@ -92,7 +92,7 @@ class Reason(StrEnum):
     TOO_MANY_SESSIONS = "TOO_MANY_SESSIONS"
     SESSION_EXPIRED = "SESSION_EXPIRED"
     ABANDONED = "ABANDONED"
-    # The cluster cannot serve the request, or lost track of it.
+    # The cluster cannot serve the request, or does not know the request's outcome.
     OTHER_CLUSTER = "OTHER_CLUSTER"
     """The request is addressed to a different cluster."""
     NO_QUORUM = "NO_QUORUM"
@@ -244,9 +244,10 @@ class GetRange:
 
 @value
 class Txn:
-    """Run `then` if `condition` is true or None, and `orelse` otherwise, all in one revision.
+    """A transaction: run the `then` operations if the condition is true or absent, else `orelse`.
 
-    If any operation is rejected, none is applied. Transactions can be nested one level deep.
+    All writes share one revision. If any operation is rejected, none is applied. Transactions can
+    be nested one level deep.
     """
 
     condition: Condition | None
@@ -333,7 +334,7 @@ class Acquire:
 
 @value
 class Attach:
-    """A keepalive for queued lock requests, which expire when their clients stop waiting."""
+    """A keepalive for queued lock requests. Without keepalives, a queued request expires."""
 
     places: tuple[int, ...]
 
@@ -357,8 +358,8 @@ class Fence:
 class Release:
     """Release a lock or cancel a queued request, identified by its key or by a fencing token.
 
-    With `end_lease`, the request's lease is revoked too. With `unless_confirmed`, the lock is kept
-    if the client has confirmed receiving it. A node sets that flag when a client disconnects.
+    With `end_lease`, the request's lease is revoked too. A node sets `unless_confirmed` when the
+    client disconnects: the lock is then released only if the client never confirmed the grant.
     """
 
     key: bytes | None = None
@@ -371,7 +372,7 @@ class Release:
 class GuardPrefix:
     """Allow only the exclusive holder of a lock to modify keys under a prefix.
 
-    `lock` names that lock. With `per_key`, each key instead needs the lock of the same name.
+    `lock` is the lock's name. With `per_key`, each key instead needs the lock named like that key.
     """
 
     prefix: bytes
@@ -380,7 +381,7 @@ class GuardPrefix:
 
     @property
     def is_removal(self) -> bool:
-        """Whether the command names no lock, which makes the prefix writable without a lock."""
+        """Whether this command removes a prefix's lock requirement instead of setting one."""
         return self.lock is None and not self.per_key
 
 
@@ -456,12 +457,12 @@ class Peer:
     """The member's peer address; empty if unknown."""
     is_learner: bool = False
     since: int = 0
-    """Applied log index when this member was added; distinguishes members that reuse a name."""
+    """Log index applied when the member joined. It tells apart two members with the same name."""
 
 
 @value
 class Configure:
-    """Replace the member list. Raft uses the list once it is appended, so it cannot be rejected."""
+    """Replace the member list. This cannot be rejected, as Raft uses the list before it commits."""
 
     generation: int
     """Version of the member list: 0 for the initial list, and increased by one per change."""
@@ -600,7 +601,7 @@ CONFIGURATION = layout(
     peers=many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8)),
 )
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
-"""Codec for the limits of the first release. A snapshot stores newer limits after these."""
+"""Codec for the limits that kvraft 0.1 had. Snapshots store limits added later separately."""
 INVARIANT = layout(
     SetInvariant, "is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST
 )
@@ -697,7 +698,7 @@ ones.
 _REQUEST = 17
 _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
 _PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
-_USUAL = Struct("<B3q2sB")  # header of the most common request: a plain session mutation
+_USUAL = Struct("<B3q2sB")  # header of the usual request: in a session, unconditional
 _BY_SESSION, _SESSION_BYTES = 1, 25
 _MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
 _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
@@ -735,10 +736,9 @@ def _read_request(reader: Reader) -> Request:
 
 
 # -- Command encoding: {type u8, version u8, flags u8, body length u32}, then the body
-# Each command has exactly one encoding, so a retry can be recognised by its hash. A released layout
-# never changes. A new layout gets a new version number, and an older node exits instead of
-# misreading it. The flags are reserved for future per-command data, such as the caller's identity.
-# A node also exits on an unknown flag.
+# Each command has exactly one encoding, so a retry can be recognised by its hash. A released
+# encoding never changes; a new encoding gets a new version number. The flag bits are reserved for
+# future use. A node exits on an unknown version or flag, rather than misread the command.
 
 
 _FRAME = Struct("<BBBI")
@@ -773,7 +773,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def encode_known(command: Command) -> tuple[bytes, Command]:
-    """Return a command's bytes and the equivalent object, so the leader need not decode them."""
+    """Encode a command, and also return the decoded form so that the leader can skip decoding."""
     try:
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences
@@ -847,7 +847,7 @@ def assemble_entry(
 
 
 def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
-    """Return the membership changes in an entry (disk IDs and member list), or None."""
+    """Return the data directory IDs and the member list that a log entry sets, or None."""
     if len(payload) < _HEADER.size or not payload[1] & _REBINDS:
         return None
     commands = decode_entry(bytes(payload)).commands

@@ -80,8 +80,8 @@ class Operator(IntEnum):
 
 @value
 class Clause:
-    """One comparison. If the key or JSON element is absent, "not equal" is true and all other
-    operators are false. A test of existence is evaluated normally.
+    """One comparison. If the key or JSON element is absent, only "not equal" is true. The exception
+    is a clause that tests for existence, which is evaluated normally.
     """
 
     key: bytes
@@ -157,7 +157,7 @@ _LITERAL = tagged(
 
 
 def _encode_literal(literal: Literal) -> bytes:
-    # True and False have separate type tags, but the generic encoder knows only one per class.
+    # True and False are encoded with different tags, but the generic encoder has one tag per class.
     return U8.pack(_FALSE) if literal is False else _LITERAL.encode(literal)
 
 
@@ -229,7 +229,7 @@ class _Lookups(NamedTuple):
 class Verdict(NamedTuple):
     holds: bool
     clause: int
-    """Zero-based index, from the left, of the first clause that determined the result."""
+    """Position (from 0, left to right) of the first clause that decided the condition's result."""
     mismatched: tuple[int, ...]
     """Indexes of the clauses that could not be compared because of a type mismatch."""
 
@@ -290,7 +290,7 @@ _FIELD = {
 """For each comparable property of a key, its position in the key's record tuple."""
 
 _NO_KEY = frozenset({Target.COUNT, Target.FENCE})
-"""The kinds of clause whose `key` field holds a prefix or a lock name instead of a key."""
+"""The clause types whose `key` field holds a prefix or a lock name rather than a key."""
 
 
 def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | None:
@@ -335,7 +335,7 @@ def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | Non
 
 
 def _absent(clause: Clause) -> bool:
-    if clause.target is Target.EXISTS:  # the clause has a JSON pointer, but the key is absent
+    if clause.target is Target.EXISTS:  # testing whether a JSON element of an absent key exists
         return _compare(clause, False)
     return clause.operator is Operator.NE
 

@@ -61,8 +61,8 @@ class Sessions:
         return session_id
 
     def begin_cluster(self, cluster_id: int) -> None:
-        """Start session IDs at a cluster-specific offset, so that a client of an earlier cluster
-        cannot use a new session by accident.
+        """Derive the first session ID from the cluster ID. A client that still has a session ID
+        from another cluster then cannot use a session of this cluster by accident.
         """
         self.next_id += cluster_id >> (_ID_BITS - _CLUSTER_BITS) << _COUNT_BITS
 
@@ -99,10 +99,10 @@ class Sessions:
 
 
 # -- Stored results
-# An outcome is a mutation's result, stored to answer retries. One table holds outcomes by session
-# and sequence number, the other by idempotency key. An outcome becomes obsolete when the client
-# acknowledges it or its session closes. Obsolete outcomes are removed gradually, because one
-# command can make very many obsolete. All replicas remove the same outcomes.
+# The result of each mutation is stored, so that a retry gets the same response. One table holds
+# results by session and sequence number, the other by idempotency key. A session's result becomes
+# obsolete when the client acknowledges it or the session closes. One command can make many results
+# obsolete, so they are removed gradually, and in the same order on all replicas.
 
 
 OUTCOME_BYTES = 300
@@ -124,7 +124,7 @@ KeyRecord = tuple[bytes, int, int, bytes]
 
 
 class StoredOutcome(NamedTuple):
-    """The stored result of a request. The hash is empty if the request was cancelled instead."""
+    """A request's stored result and content hash. A cancelled request has an empty hash."""
 
     request_hash: bytes
     revision: int
@@ -193,7 +193,7 @@ class Outcomes:
         size_bytes = self.size_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
-        # Every result has a minimum size, so the total size often shows that the count is low.
+        # Every result has a minimum size, so a small total size already proves a low count.
         records = limits.outcome_records
         return size_bytes // OUTCOME_BYTES >= records and len(self) >= records
 
@@ -210,7 +210,7 @@ class Outcomes:
     def drop_below(self, session_id: int, end: int = _SEQUENCES_END) -> None:
         """Mark a session's stored results with sequence numbers below `end` as obsolete."""
         if session_id not in self._obsolete:
-            last = session_id << _SEQUENCE_BITS | (end - 1)  # usually stored, so no scan is needed
+            last = session_id << _SEQUENCE_BITS | (end - 1)  # if this result exists, skip the scan
             is_stored = self.sequences.get(last) is not None
             if not is_stored and next(self._below(session_id, end), None) is None:
                 return
@@ -287,9 +287,9 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 # -- Detecting retries by request ID
-# A request sees the effects of earlier requests in the same log entry, so a duplicate within one
-# entry gets the first copy's result. Errors about the request ID itself, such as an expired
-# session, are not stored, because they say nothing about the mutation.
+# If one log entry contains a request twice, the second copy gets the result of the first. Errors
+# about the request ID itself, such as an expired session, are not stored, because they say nothing
+# about the mutation.
 
 
 class Deduplication:
@@ -315,7 +315,7 @@ class Deduplication:
     def find(
         self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
     ) -> Replayed | Refused | None:
-        """Return the stored result or an error, or None if the request must be executed.
+        """Look up a request ID: return the stored result, an error, or None for a new request.
 
         If None is returned, there is guaranteed to be room to store the request's result.
         """
@@ -343,7 +343,7 @@ class Deduplication:
         self._keep(identity, revision, packed, now_ms)
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
-        """Return a request's stored result. If there is none, block the request permanently."""
+        """Return a request's stored result. If there is none, ensure that it is never applied."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
@@ -355,7 +355,8 @@ class Deduplication:
     def age_out(self, now_ms: int, limits: ApplyLimits, commands: int) -> None:
         """Expire a limited number of idle sessions and old stored results.
 
-        The limit grows with the number of commands in the log entry, so removal outpaces insertion.
+        The limit grows with the log entry's number of commands, so that cleanup keeps up with
+        writes.
         """
         budget = limits.expiries_per_entry + 2 * commands
         for _ in range(budget):
@@ -374,7 +375,6 @@ class Deduplication:
     def _look_up(
         self, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> StoredOutcome | Refused | None:
-        """Look up a stored result, after processing the session's acknowledgement, if any."""
         if isinstance(identity, KeyRequestId):
             found = self.outcomes.of_key(identity.key)
         else:
@@ -412,7 +412,6 @@ def _no_session(session_id: int) -> Refused:
 
 
 def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLimits) -> Refused:
-    """Return the error for a sequence number that is already acknowledged or too far ahead."""
     if sequence < first_unacked:
         message = f"sequence {sequence} of session {session_id} was acknowledged"
         return Refused(Reason.SESSION_EXPIRED, f"{message}, as all below {first_unacked}")

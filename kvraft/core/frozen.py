@@ -81,11 +81,11 @@ LIMITS_WITH_STATE = 4
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
 CLUSTER = Struct("<qH")  # cluster_id, cluster version
-LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, whether it is a single key's TTL
+LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, whether a write with a TTL created it
 KEY = Struct("<HIqqqq")  # a key: key and value sizes, create and mod revisions, version, lease ID
 SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
-SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, size
-KEY_OUTCOME = Struct("<2qBI")  # a stored result: completion time, revision, key size, size
+SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, result size
+KEY_OUTCOME = Struct("<2qBI")  # a stored result: completion time, revision, key and result sizes
 EVENT = Struct("<2qBHi")  # an event: revision, time, cause, key size, size of the previous value
 BEFORE = Struct("<4q")  # a key's previous create and mod revisions, version and lease ID
 ABSENT = -1
@@ -197,8 +197,8 @@ class FrozenState:
     def blocks(self) -> Iterator[bytes]:
         """Yield the encoded state in small blocks that take about 1 ms of work each.
 
-        Log entries may be applied between blocks. An empty block does not mark the end: it means
-        that the step visited only keys that are newer than this view.
+        Log entries may be applied between blocks. A block can be empty, because keys created after
+        the snapshot began are skipped. An empty block does not mark the end.
         """
         for piece in chain(
             self._heads(),

@@ -200,13 +200,15 @@ def _refuse_change(row: SetInvariant, why: str) -> Refused:
 
 
 # -- Guarded prefixes: only the exclusive holder of a lock may write under them
-# A guard ties a key prefix to a lock. For each key, the guard with the longest matching prefix
-# applies. Finding it takes one lookup per distinct prefix length. To check a range delete, the code
-# visits one key per guard, plus the keys whose own locks the caller holds, never the whole range.
+# A guard makes writes under a key prefix require a lock. If several guards match a key, the one
+# with the longest prefix applies. Finding that guard takes one lookup per distinct prefix length.
+#
+# A range delete is checked without scanning the range. The check visits one key per guard, plus the
+# keys for which the caller holds a per-key lock.
 
 
 LOCK_NAME_BYTES = RequestLimits().lock_name_bytes
-"""Lock name limit quoted in errors. It is the default, as all nodes must produce the same text."""
+"""Maximum lock name length shown in errors. It is fixed, so all nodes produce the same text."""
 
 NextKey = Callable[[bytes, bytes | None], bytes | None]
 """A function that returns the first key with start <= key < end, or None."""
@@ -281,8 +283,8 @@ class Guards:
     ) -> Refused | None:
         """Return an error if modifying a range requires a lock that the caller does not hold.
 
-        One key is checked for all adjacent keys that need the same lock. Where each key needs its
-        own lock, the check stops at the first key whose lock is not held.
+        Adjacent keys that require the same lock are checked once, as a group. If each key requires
+        its own lock, the keys are checked one by one, until the first failure.
         """
         at: bytes | None = start
         while at is not None and (end is None or at < end):

@@ -19,8 +19,8 @@ from kvraft.core.limits import (
 from kvraft.core.results import KeyValue, Page
 
 # -- Columnar storage of events, in chunks that are freed whole
-# Events are stored in parallel arrays, at 8 bytes per field, whereas a tuple per event would take
-# 100. Chunks are append-only, so a list of chunks and an end position form a consistent snapshot.
+# Events are stored in parallel arrays, which take 8 bytes per field instead of 100 bytes per tuple.
+# The arrays are append-only, so a snapshot needs only references to them and the current length.
 
 
 EVENT_BYTES = 200
@@ -152,7 +152,7 @@ class Chunk:
         self._indexed = len(self.keys)
 
     def firsts(self, start: int) -> dict[bytes, int]:
-        """Map each key to its first event at or after offset `start`. Do not modify the dict."""
+        """Return a shared, read-only map from each key to its first event from offset `start`."""
         return _firsts_of(self.keys, start) if start else self._firsts
 
     def removed(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
@@ -195,9 +195,9 @@ class HistoryView:
 
 
 # -- The history
-# A read at revision R returns the record that preceded the key's first event after R, or the
-# current record if there is no such event. Unchanged keys therefore cost nothing, and compaction
-# simply drops the oldest events. Writes maintain no index; reads index the chunks that they need.
+# To read a key at revision R, find the key's first event after R and take that event's old value.
+# If there is no such event, take the current value. Unchanged keys thus need no history, and
+# compaction just drops the oldest events. Events are indexed on demand by reads, never by writes.
 # The events, `compacted_revision`, `count` and `size_bytes` are identical on every node.
 
 
@@ -251,7 +251,8 @@ class History:
             return
         self.count += 1
         if count == 1:
-            # Checked here rather than in the chunk, which accepts incomplete events from snapshots.
+            # `Chunk.append` cannot assert this, because events from a snapshot lack their new
+            # value.
             assert events[0].record is not events[0].before, "no event: absent before and after"
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
@@ -268,10 +269,10 @@ class History:
     def load(
         self, revision: int, time_ms: int, event: Event, latest: tuple[Chunk, int] | None
     ) -> tuple[Chunk, int]:
-        """Append an event from a snapshot, and return its chunk and offset.
+        """Append an event loaded from a snapshot, and return its chunk and offset.
 
-        `latest` locates the key's previous event. That event's new value is filled in from this
-        event's old value, because a snapshot stores each value only once.
+        A snapshot stores only the old value of each event. This event's old value therefore becomes
+        the new value of the same key's previous event, whose position is `latest`.
         """
         if latest is not None:
             chunk, offset = latest
@@ -348,9 +349,9 @@ class History:
         return self._chunks[index:], position - self._chunks[index].first
 
     def after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return up to `limit` revisions after `revision`, which must not be compacted.
+        """Return the changes of up to `limit` revisions after the uncompacted `revision`.
 
-        The result also ends once it holds `events` events, but always contains whole revisions.
+        Stop early after collecting `events` events, but never in the middle of a revision.
         """
         found: list[Revision] = []
         seen = 0
@@ -390,7 +391,7 @@ class History:
         view.chunks = []
 
     def discard(self, budget: int) -> None:
-        """Free about `budget` events that only released snapshots of the history still used."""
+        """Free about `budget` compacted events that were kept only for snapshots now finished."""
         while self.discarded and budget > 0:
             budget -= len(self.discarded.pop())
 
@@ -404,8 +405,8 @@ def _value_bytes(record: Record | None) -> int:
 
 
 # -- Incremental reads at a past revision
-# Past revisions are immutable, so a read can pause after any key and resume on a newer state, as
-# long as its revision has not been compacted.
+# Past revisions never change. A read of one can therefore pause while new writes are applied, and
+# resume later, unless the revision has been compacted in the meantime.
 
 
 _Indexes = list[tuple[dict[bytes, int], list[Record | None]]]
@@ -436,10 +437,10 @@ class PastPage:
         self._size = 0
 
     def read(self, history: History, live: Keyspace, steps: int | None) -> bool:
-        """Continue the read for about `steps` lookups; return whether the page is complete.
+        """Read more keys, with about `steps` lookups; return whether the page is complete.
 
-        With `steps=None`, the whole page is read. The revision must not be compacted. The first
-        calls may only build indexes; after that, each call reads at least one key.
+        With `steps=None`, the whole page is read. The revision must not be compacted. Early calls
+        may spend all their steps on indexing the history; every later call reads at least one key.
         """
         chunks, offset = history.behind(self.revision)
         for chunk in chunks:
@@ -487,7 +488,6 @@ def _indexes(chunks: list[Chunk], offset: int) -> _Indexes:
 
 
 def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) -> Iterator[bytes]:
-    """Iterate over the keys that may have existed at the revision: current and deleted keys."""
     last: bytes | None = None
     for key in merge(live.between(start, end), *(each.removed(start, end) for each in chunks)):
         if key != last:
@@ -496,7 +496,6 @@ def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) 
 
 
 def _record(key: bytes, indexes: _Indexes, live: Keyspace) -> Record | None:
-    """Return a key's past record: the old value in its next event, or else the current record."""
     for firsts, befores in indexes:
         offset = firsts.get(key)
         if offset is not None:

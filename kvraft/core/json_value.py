@@ -28,7 +28,7 @@ class Unreadable(Enum):
 class JsonBudget:
     """Tracks the bytes of JSON that one command may still process, and caches parsed documents.
 
-    A document that exceeds the budget consumes none of it, so a smaller document may still fit.
+    A document that is too large is not charged, so a later, smaller document can still be parsed.
     """
 
     __slots__ = ("_keeps_numbers", "_left", "_read")
@@ -106,7 +106,7 @@ def nested_deeper(data: bytes, levels: int) -> bool:
     """
     if data.count(b"[") + data.count(b"{") <= levels:
         return False
-    # With escapes removed and the text split at quotes, every second part is outside a string.
+    # Remove escape sequences and strings first, so that brackets inside strings are not counted.
     parts = data.replace(rb"\\", b"").replace(rb"\"", b"").split(b'"')
     steps = b"".join(parts[::2]).translate(_STEPS, _NO_BRACKETS)
     return max(accumulate(memoryview(steps).cast("b")), default=0) > levels
@@ -181,11 +181,10 @@ def _kept(text: str) -> Written:
 
 
 def _with_numbers(text: str, kept: list[str]) -> str:
-    """Replace each NaN placeholder in encoded JSON with the original text of its number."""
     parts = text.split("NaN")
     if len(parts) == len(kept) + 1:
         return "".join(chain.from_iterable(zip(parts, [*kept, ""], strict=True)))
-    texts = iter(kept)  # slow path: a JSON string also contains "NaN"
+    texts = iter(kept)  # slow path: "NaN" occurs in a string too, not only as a placeholder
     return _TOKEN.sub(lambda found: next(texts) if found[0] == "NaN" else found[0], text)
 
 

@@ -24,9 +24,9 @@ V = TypeVar("V")
 class _Records(dict[K, V]):
     """A dict subclass that avoids long garbage collection pauses.
 
-    CPython stops tracking a plain dict that holds only simple values. The next write makes the dict
-    young again, and three collections then walk all of it (60 to 100 ms each at 2,000,000 keys). A
-    subclass always stays tracked, so `gc.freeze` can exempt it from collections.
+    CPython stops tracking a plain dict that holds only simple values. A later write puts it back in
+    the youngest generation, and three collections then scan it (60 to 100 ms each at 2,000,000
+    keys). A subclass is always tracked, so `gc.freeze` can exempt it from collections permanently.
     """
 
     __slots__ = ()
@@ -122,14 +122,14 @@ class TableView(Generic[K, V]):
             self._before[key] = old
 
     def remember_removed(self, key: K, old: V) -> None:
-        """Save the record of a deleted key, and keep the key in the view's sort order."""
+        """Save the record of a key that is being deleted, so that this view still lists the key."""
         if self._before.setdefault(key, old) is not None:
             if self._gone is None:
                 self._gone = SortedSet()
             self._gone.add(key)
 
     def forget(self) -> dict[K, V | None]:
-        """Return the saved old records for deferred freeing. The view must not be read again."""
+        """Close the view and return the old records that it saved, to be freed gradually."""
         before, self._before = self._before, {}
         self._gone = None
         return before
@@ -137,7 +137,7 @@ class TableView(Generic[K, V]):
     def chunks(self) -> Iterator[list[tuple[K, V]]]:
         """Yield the records in key order, in chunks. The table may change between chunks.
 
-        A chunk visits a bounded number of keys, and is empty if all are newer than this view.
+        Keys created after this view are skipped, so a chunk can be empty.
         """
         records, before = self._records, self._before
         keys: list[K] = []
@@ -147,8 +147,7 @@ class TableView(Generic[K, V]):
             if not keys:
                 return
             if before:
-                # A key that was deleted and recreated is among both the current and the deleted
-                # keys.
+                # Remove duplicates: a key that was deleted and recreated is listed twice.
                 distinct = dict.fromkeys(keys)
                 found = [(key, before[key] if key in before else records[key]) for key in distinct]
                 chunk = [(key, record) for key, record in found if record is not None]

@@ -155,8 +155,8 @@ def sized(length: Struct, data: bytes) -> bytes:
 class Form(NamedTuple, Generic[T]):
     """The codec for one type of value. Only `encode` and `read` are required.
 
-    The string fields are source code templates that inline the codec into a larger layout, which
-    saves two function calls. In a template, {0} is the name of the layout's field.
+    The string fields are source code templates, in which {0} stands for a field name. They let the
+    code generator inline this codec into an enclosing codec, which saves two function calls.
     """
 
     encode: Callable[[T], bytes]
@@ -166,15 +166,15 @@ class Form(NamedTuple, Generic[T]):
     inner: Any = None
     """A helper object, such as a nested codec, that the generated code can refer to."""
     letter: str = ""
-    """The `struct` format character of the number, such as a length, that starts the encoding, if
-    any. The numbers of adjacent fields are packed in one call.
+    """If the encoding starts with a number (such as a length), its `struct` format character. The
+    numbers of adjacent fields are packed in one call.
     """
     number: str = "{0}"
-    """Source code template for the number that starts the encoding, such as a length."""
+    """Template of the expression that computes the encoding's leading number, such as a length."""
     behind: str = "encode_{0}({0})"
-    """Source code template for the bytes after the initial number; empty if there are none."""
+    """Template of the expression that encodes everything after the leading number; may be empty."""
     taken: str = "read_{0}(reader)"
-    """Source code template for the decoded value. The variable {0} holds the number read first."""
+    """Template of the expression that decodes the value, given its leading number in {0}."""
 
 
 # -- Decoding errors
@@ -202,7 +202,6 @@ _UNPACK = """_start = reader.offset
 
 
 def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
-    """Group adjacent fields whose numbers can be packed in one `struct` call."""
     run = {}
     for name, form in forms.items():
         run[name] = form
@@ -216,10 +215,13 @@ def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
 def _functions(
     forms: Mapping[str, Form[Any]], before: list[str], result: str, made: object = None
 ) -> tuple[Callable[[Any], bytes], Callable[[Reader], Any]]:
-    """Generate the encoder and the decoder for a sequence of fields.
+    """Generate the encoder and the decoder function for a sequence of fields.
 
-    `before` holds the first lines of the encoder's source. `result` is the source of the decoder's
-    return value, and `made` is the constructor that this source may call.
+    Args:
+        forms: The codec of each field, by field name.
+        before: Source lines with which the encoder starts.
+        result: The source expression that the decoder returns.
+        made: A constructor that `result` may call.
     """
     known: dict[str, Any] = {"made": made, "repeat": repeat}
     known |= {"refused": refused, "optional_number": optional_number}
@@ -237,7 +239,7 @@ def _functions(
             known[f"inner_{name}"] = form.inner
             pieces += [form.behind.format(name)] if form.behind else []
             reading += [f"{name} = {form.taken.format(name)}"] if form.taken != "{0}" else []
-    # `+` is fastest for two pieces; with more, it would copy a long value several times.
+    # Two byte strings are joined fastest with `+`. With more, `+` would copy the data repeatedly.
     whole = " + ".join(pieces) if len(pieces) in {1, 2} else f"b''.join(({', '.join(pieces)}))"
     encode = "\n ".join(["def encode(it):", *before, f"return {whole}"])
     read = "\n ".join(["def read(reader):", *reading, f"return {result}"])
@@ -248,8 +250,8 @@ def _functions(
 def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
     """Return the codec for a class, which encodes the given fields in order.
 
-    Each boolean or optional field named in `options` gets a bit in the first byte, lowest bit
-    first. A number that is None is encoded as 0; any other field that is None is omitted.
+    `options` names the boolean and optional fields. Each gets one flag bit in the first byte, from
+    the lowest bit up. A number that is None is encoded as 0; other None fields are omitted.
     """
     names: tuple[str, ...] = kind.__match_args__  # type: ignore[attr-defined]  # of dataclasses
     bits = {name: 1 << place for place, name in enumerate(options.split())}
@@ -364,7 +366,7 @@ def constant(value: T) -> Form[T]:
 def tagged(words: str, forms: Mapping[int, Form[Any]]) -> Form[Any]:
     """Return the codec for a union of types, selected by a leading tag byte.
 
-    `words` is the end of the error message for a type that is not in the union.
+    Encoding any other type fails with the message "<type name> <words>".
     """
     encoders = {form.kind: (U8.pack(tag), form.encode) for tag, form in forms.items()}
     readers = {tag: form.read for tag, form in forms.items()}

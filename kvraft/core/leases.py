@@ -17,12 +17,12 @@ from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import Refused
 
 LeaseRecord = tuple[int, int, bytes | None]
-"""A lease's TTL, its deadline and, if a write with a TTL created the lease, that write's key."""
+"""A lease's TTL, deadline and key. The key is set only if a write with a TTL created the lease."""
 
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 _OWN_IDS_END = 1 << 48
-"""Generated lease IDs stay below this bound, so they never collide with larger client IDs."""
+"""Upper bound of generated lease IDs. IDs that clients choose above it cannot collide with them."""
 
 
 class Leases:
@@ -71,7 +71,7 @@ class Leases:
         return chosen
 
     def reserve_id(self, lease_id: int) -> None:
-        """Exclude a client-chosen ID from generated IDs, as the client may use it again later."""
+        """Prevent a client-chosen lease ID from being generated, as the client may reuse it."""
         if self.next_id <= lease_id < _OWN_IDS_END:
             self.next_id = lease_id + 1
 
@@ -82,7 +82,7 @@ class Leases:
         return first
 
     def add(self, lease_id: int, ttl_ms: int, deadline_ms: int, key: bytes | None = None) -> None:
-        """Add a lease with an unused ID. `key` is given if the lease is the TTL of that one key."""
+        """Add a lease with an unused ID. Pass `key` if the lease only implements that key's TTL."""
         assert self.table.get(lease_id) is None, lease_id
         self.table.put(lease_id, (ttl_ms, deadline_ms, key))
         self._due.add(deadline_ms << _ID_BITS | lease_id)
@@ -116,7 +116,7 @@ class Leases:
         self._attached.setdefault(lease_id, set()).add(key)
 
     def detach(self, lease_id: int, key: bytes) -> None:
-        """Detach a key from its lease, and remove the lease if it was only that key's TTL."""
+        """Detach a key from its lease. A lease created only for this key's TTL is removed."""
         if self.is_implicit(lease_id):
             self.end(lease_id)
             return
@@ -160,7 +160,7 @@ def lease_not_found(lease_id: int) -> Refused:
 
 
 def lease_is_implicit(lease_id: int) -> Refused:
-    """Return the error for attaching a key or lock to a lease that is another key's own TTL."""
+    """Return the error for reusing a lease that exists only to implement one key's TTL."""
     message = f"lease {lease_id} was made by ttl_ms and carries its own key only"
     return Refused(Reason.LEASE_FULL, message)
 
@@ -185,7 +185,7 @@ class Attachments:
         self._leases = leases
         self._limits = limits
         self._moved: dict[int, int] = {}  # lease ID -> change in its number of keys
-        self._ended: set[int] = set()  # single-key TTL leases that the mutation removes
+        self._ended: set[int] = set()  # per-key TTL leases that the mutation removes
         self.begun: dict[int, int] = {}
         """The TTL of each single-key lease that the mutation creates, by lease ID."""
         self.next_id = leases.next_id

@@ -23,9 +23,9 @@ class ApplyLimits:
     to apply a command under 50 ms.
     """
     expiries_per_entry: int = 1_000
-    """Maximum number of leases that expire in one log entry; the leader proposes further entries
-    for the rest. This limit also caps the expired sessions, idempotency keys and stored results
-    that one entry removes, with two extra removals allowed per command in the entry.
+    """Maximum number of leases that expire in one log entry. The remaining leases expire in later
+    entries. The same limit, plus two per command in the entry, applies to the removal of expired
+    sessions, idempotency keys and stored results.
     """
     leases: int = 20_000
     """Maximum number of leases that clients have created. Each is renewed about 3 times per TTL."""
@@ -89,9 +89,9 @@ class ApplyLimits:
     acquire the lock again.
     """
     released_ms: int = 60_000
-    """How long the cluster remembers a lock request that was released normally or failed without
-    waiting. There can be thousands of these per second, so this time is shorter than `ended_ms`:
-    just long enough to outlast any retry.
+    """How long the cluster remembers a lock request that was released normally, or that failed at
+    once because the lock was busy. Thousands of such requests can finish per second, so this time
+    is shorter than `ended_ms`. It only needs to outlast the client's retries.
     """
     sessions: int = 10_000
     """Maximum number of open sessions. Each client process needs one session."""
@@ -127,8 +127,8 @@ class ApplyLimits:
     how far back the history reaches.
     """
     history_removals: int = 1_000
-    """Number of old history events that one log entry may compact. The number is raised for an
-    entry that adds events, so compaction keeps up with writes without stalling the node.
+    """Number of old events that may be removed from the history per log entry. An entry that adds
+    events may remove more, so that compaction keeps up with writes.
     """
 
     state_bytes: int = field(default=0, kw_only=True)
@@ -234,8 +234,8 @@ class RequestLimits:
 MEMBERS_MAX = 8
 """Maximum cluster size: seven members, plus one while a member is being replaced."""
 PLACE_ENTRIES = 4
-"""Removing a lock request counts as this many keys toward a command's work limit, plus one per
-lock. Removing a request takes 12 us, and deleting a key 3 us.
+"""Cost of removing a lock request, expressed in deleted keys (measured: 12 us against 3 us). It
+counts toward a command's limit on touched keys. Each lock in the request adds 1 to the cost.
 """
 
 JSON_DEPTH = 64
@@ -248,8 +248,8 @@ SNAPSHOT_BLOCK_BYTES = 1 << 16
 """Maximum size of one block of an encoded state. A block is sent to a peer as one piece."""
 
 DISCARDED_PER_APPLY = 1_024
-"""Minimum number of old records freed per applied log entry after a snapshot has finished with
-them. Freeing them all at once would stall the node.
+"""While a snapshot is written, overwritten records are kept in memory. Afterwards, each applied log
+entry frees at least this many of them, because freeing all at once would stall the node.
 """
 
 ENCODED_VALUE_BYTES = 1 << 26
@@ -267,8 +267,8 @@ HISTORY_EXTEND_EVENTS = 512
 """A large revision is added to the history in batches of this many events, to keep blocks small."""
 
 PAST_KEY_STEPS = 20
-"""Estimated cost of reading one key at a past revision, in steps of about 0.1 us. Each history
-block that is searched adds one step.
+"""Estimated cost of reading one key at a past revision, in work units of about 0.1 us. Each block
+of the history that must be searched costs one more unit.
 """
 
 PAST_READ_STEPS = 10_000
@@ -289,4 +289,4 @@ class Amounts(NamedTuple):
     endings: int
     events: int
     history_bytes: int
-    """Estimated memory of the history. A value that was written and then replaced counts twice."""
+    """Estimated memory of the history. A value counts once when written and again when replaced."""

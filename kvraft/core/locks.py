@@ -25,9 +25,9 @@ from kvraft.core.results import (
 from kvraft.core.validation import shown
 
 # -- Lock requests
-# Only the table of lock requests is replicated. All other structures here are derived from it, so
-# an unused lock leaves no state. The state machine decides when to grant a lock and when to revoke
-# a request's lease.
+# Only the table of lock requests is replicated. The locks and all indexes are derived from that
+# table, so an unused lock takes no memory. This module only stores data: the state machine decides
+# when to grant a lock and when to revoke a lease.
 #
 # The requests for one lock are granted in ID order, so holders are also ordered by fencing token.
 
@@ -81,7 +81,7 @@ EndedRecord = tuple[int, int, bytes, int]
 
 
 class LockChange(NamedTuple):
-    """A state change of one lock request, used to notify waiting clients and for statistics."""
+    """A state change of one lock request. It is reported to waiting clients and to the metrics."""
 
     revision: int
     kind: LockRequestState
@@ -95,7 +95,7 @@ class LockChange(NamedTuple):
     lease_id: int
     owner: bytes
     since_ms: int
-    """Time at which the request entered its previous state, or the current time if it is new."""
+    """When the state that the request is now leaving began; for a new request, the current time."""
     now_ms: int
     max_hold_ms: int | None = None
     """Hold time after which the lock should be reported as held too long, if any."""
@@ -108,11 +108,11 @@ class Lock:
 
     def __init__(self, mode: int, capacity: int) -> None:
         self.mode = mode
-        """The mode of the lock's first request. Exclusive and shared requests use one queue."""
+        """The mode in which the lock was first requested. All modes share one queue of waiters."""
         self.capacity = capacity
         self.held = mode
-        """The mode of the current holders. It changes only when a queued request is granted, as a
-        request that did not wait is the first holder or has the same mode as the other holders.
+        """The mode in which the lock is currently held. It is updated only when a waiter is granted
+        the lock. A request granted without waiting either creates the lock or uses the same mode.
         """
         self.holders: dict[int, int] = {}
         """Maps fencing tokens to lock request IDs; both are in ascending order."""
@@ -159,7 +159,7 @@ class LockRequests:
         self._lease_locks: dict[int, int] = {}  # lease ID -> number of locks held or awaited
         self._of_owner: dict[bytes, set[int]] = {}
         self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # (owner, lock) -> request ID
-        self._own_request: dict[int, int] = {}  # ID of a lease created for a request -> request ID
+        self._own_request: dict[int, int] = {}  # lease ID -> the request it was created for
         # Each item packs (deadline, id) into one sortable int.
         self._due = SortedList()
 
@@ -201,7 +201,7 @@ class LockRequests:
         return self._lease_locks.get(lease_id, 0)
 
     def work_of(self, lease_id: int) -> int:
-        """Return the cost of removing a lease's lock requests, as an equivalent number of keys."""
+        """Return the cost of removing a lease's lock requests, measured in key deletions."""
         requests = self._of_lease.get(lease_id, ())
         return self.lock_count(lease_id) + PLACE_ENTRIES * len(requests)
 
@@ -347,9 +347,9 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
 def pending_locks(
     requests: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
-    """Find the queued requests that can be granted now, and return one lock name for each.
+    """Return one lock name for each queued request that can be granted now.
 
-    Only the locks in `names` are examined. It is enough to pass the locks that have changed.
+    Only the locks in `names` are examined, so the caller must pass every lock that has changed.
     """
     pending: set[bytes] = set()
     for name in names:
@@ -362,8 +362,8 @@ def pending_locks(
 
 
 # -- Finished lock requests, remembered so that a delayed retry does not acquire the lock again
-# Records are removed in order of expiry time and then ID. The retention time depends on how the
-# request finished. A request that was never queued also gets an ID, for this ordering.
+# Finished requests are forgotten in order of expiry time, and then of ID. Requests that failed
+# without being queued therefore need an ID too. The expiry time depends on how a request finished.
 
 
 class EndedLockRequests:
@@ -516,17 +516,17 @@ def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
 
 
 # -- Deadlock detection
-# The vertices of the wait-for graph are lock owners; a request without an owner is its own vertex.
-# A queued request waits for every conflicting holder and every conflicting request ahead of it (a
-# reader behind a writer waits for the writer). Semaphores have no edges, because any holder can
-# release a permit. The search is breadth-first in ID order, so all replicas find the same cycle.
+# Deadlock detection searches a wait-for graph whose vertices are lock owners. A request without an
+# owner is its own vertex. A queued request waits for every conflicting holder and every conflicting
+# request ahead of it. Semaphores have no edges, because any holder can release a permit.
 #
-# The work is bounded, because no part of a queue is visited twice. Usually no request is waiting
-# for the new request's owner, so there can be no cycle and the search is skipped.
+# The search is breadth-first in ID order, so all replicas find the same cycle. The work is bounded,
+# because no part of a queue is visited twice. The search is usually skipped, because there can be
+# no cycle if nobody waits for the new request's owner.
 
 
 _SHOWN_STEPS = 16  # maximum cycle length shown in an error; gRPC limits metadata to 8 KiB
-_FEW_REQUESTS = 16  # the deadlock search is never skipped for an owner with more requests
+_FEW_REQUESTS = 16  # an owner with more lock requests always gets a full deadlock search
 
 
 class Step(NamedTuple):
@@ -548,10 +548,11 @@ class Search:
         self._lock_requests = requests
         self._steps_left = steps
         self._record = record
-        # Maps each blocking request to the request that waits for it (0: the new request) and the
-        # lock.
+        # Edges of the wait-for graph: blocking request ID -> (waiting request ID, lock name). The
+        # ID 0 stands for the new request.
         self._edges: dict[int, tuple[int, bytes]] = {}
-        self._through: dict[int, int] = {}  # waiter -> the blocking request of the same owner
+        # Maps a waiting request to the request through which the search reached its owner.
+        self._through: dict[int, int] = {}
         self._owners: set[bytes] = set()
         # Records how far each lock's queue has been searched, separately for readers and writers.
         self._walked: dict[tuple[bytes, bool], int] = {}
@@ -593,7 +594,6 @@ class Search:
         return [each for each in found if each[1].mode != LockMode.SHARED]
 
     def _follow(self, request_id: int, record: LockRequest) -> None:
-        """Continue the deadlock search with the locks that a blocking request's owner waits for."""
         if not record.owner:
             if not record.tokens:
                 self._through[request_id] = request_id
@@ -639,10 +639,10 @@ def refuse_deadlock(
 
 
 def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
-    """Return whether there are so few lock requests that no deadlock search can hit its limit.
+    """Return whether there are too few lock requests for a deadlock search to hit its step limit.
 
-    A search that hits the limit rejects the request, so skipping it would change the result. A
-    search visits each queue once for readers and once for writers, and each owner once.
+    Only then may the search be skipped, because hitting the limit must reject the request. A search
+    visits each queue at most twice (for readers and for writers), and each owner once.
     """
     return 2 * requests.entry_count + len(requests) <= limits.deadlock_steps
 

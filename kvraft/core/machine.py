@@ -163,7 +163,6 @@ class StateMachine(State):
     # -- requests
 
     def _request(self, command: Request) -> Result:
-        """Return the stored result for the request ID, or execute the request and store it."""
         identity = command.identity
         if identity is None:
             return self._decide(command)
@@ -315,7 +314,6 @@ class StateMachine(State):
         return MemberResult(self.cluster_id, "", 0)
 
     def _upgrade(self, command: Upgrade) -> UpgradeResult | Refused:
-        """Raise the cluster version, starting with the next entry."""
         if command.version > self._next_version:
             late = members_behind(self._members, command.version)
             if late:
@@ -325,7 +323,6 @@ class StateMachine(State):
         return UpgradeResult(self._next_version)
 
     def _name_cluster(self, command: NameCluster) -> NameResult:
-        """Set the cluster name, unless the cluster already has one."""
         self.cluster_name = self.cluster_name or command.name
         return NameResult(self.cluster_name)
 
@@ -335,7 +332,8 @@ class StateMachine(State):
         if isinstance(changed, str):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
-            self._unsettled |= self._lock_requests.locks.keys()  # waiters may now be granted
+            # If a lock may now have more holders, some waiters can be granted the lock.
+            self._unsettled |= self._lock_requests.locks.keys()
         self.limits = changed
         return LimitsResult(changed)
 
@@ -356,13 +354,13 @@ class StateMachine(State):
 
     # -- Granting locks
     # A request is granted when it is first in the queues of all its locks and no holder conflicts
-    # with it. Until then it blocks those queues, so grants are FIFO and writers do not starve. One
-    # pass over the changed locks suffices: a multi-lock request is exclusive, so granting it
-    # unblocks no other request.
+    # with it. Later requests cannot overtake it, so writers do not starve. One pass over the
+    # changed locks is enough, because a request for several locks is exclusive and so unblocks
+    # nobody.
     #
-    # One log entry grants a limited number of locks, and the next entry grants the rest. The set of
-    # locks with postponed grants (`_unsettled`) can be recomputed from the lock requests, because
-    # it holds exactly one lock per grantable request. Snapshots therefore omit that set.
+    # One log entry grants a limited number of locks, and the next entry grants the rest. For each
+    # postponed request, `_unsettled` holds the name of one of its locks. Snapshots omit this set,
+    # because it can be recomputed from the lock requests.
 
     def _resume_grants(self) -> None:
         """Grant the locks that the previous log entry had to postpone, in a separate revision."""
@@ -382,7 +380,6 @@ class StateMachine(State):
             self._admit(name)
 
     def _park_grants(self) -> None:
-        """After a log entry, remember the locks whose grants are postponed to the next entry."""
         self._unsettled = pending_locks(
             self._lock_requests, self._unsettled, self.limits, self.cluster_time_ms
         )
@@ -396,8 +393,8 @@ class StateMachine(State):
                 return
             request_id = lock.queue[0]
             record = lock_requests.live(request_id)
-            # Never grant a request that is about to expire, in this entry or a later one. Its
-            # queues are checked again when the request is removed.
+            # Never grant a lock to a request that is about to expire. The waiters behind that
+            # request are considered again once it has been removed.
             ending = (
                 record.is_late(self.cluster_time_ms)
                 or request_id in self._ending_requests
@@ -432,7 +429,6 @@ class StateMachine(State):
         return True
 
     def _confirm_request(self, request_id: int) -> None:
-        """Record that the client received its lock or, if it is still queued, is still waiting."""
         record = self._lock_requests.live(request_id)
         if record.tokens:
             self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=None))
@@ -440,7 +436,6 @@ class StateMachine(State):
             self._attach_request(request_id)
 
     def _leave(self, request_id: int, ending: Ending) -> None:
-        """Remove a lock request, record how it finished, and let the next waiters be granted."""
         record = self._lock_requests.remove(request_id)
         self._unsettled.update(record.names)
         released = bool(record.tokens) and ending is Ending.RELEASED
@@ -479,14 +474,15 @@ class StateMachine(State):
         self.lock_changes.append(change)
 
     # -- Leases
-    # When a lease expires or is revoked, one revision deletes its keys, removes its lock requests
-    # and grants the freed locks to the next waiters. The events record the cause.
+    # When a lease expires or is revoked, its keys are deleted, its lock requests are removed and
+    # its locks pass to the next waiters. All of this happens in one revision.
 
     def _expire(self) -> None:
         """Expire due leases and lock requests in deadline order, each in its own revision.
 
-        The work per log entry is limited, but at least one lease or request always expires. All are
-        collected before any is removed, so that a freed lock is not granted to an expiring request.
+        The work per log entry is limited, but at least one lease or request always expires. The
+        full list is computed first, so that a freed lock is never granted to a request on that
+        list.
         """
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
@@ -504,14 +500,13 @@ class StateMachine(State):
             self._end_lease(lease_id, Cause.EXPIRED)
         for request_id in lock_requests:
             record = self._lock_requests.table.get(request_id)
-            if record is not None:  # the request may have been removed with its lease above
+            if record is not None:  # revoking a lease above may already have removed the request
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
                 self._end_request(request_id, ending, Cause.EXPIRED)
         self._ending_leases, self._ending_requests = set(), frozenset()
 
     def _due(self) -> tuple[list[int], list[int]]:
-        """Return the IDs of the leases and of the lock requests that expire in this entry."""
         limits, now_ms = self.limits, self.cluster_time_ms
         left = limits.touched_entries
         leases: list[int] = []
@@ -551,7 +546,9 @@ class StateMachine(State):
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """Remove a lock request. A lease created for it is removed too if it was never used."""
+        """Remove a lock request. If its client never got the lock, also revoke the request's lease,
+        provided that the lease was created for this request.
+        """
         record = self._lock_requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
         self._leave(request_id, ending)
@@ -588,9 +585,9 @@ class StateMachine(State):
         return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
 
     # -- Locks
-    # A lock request is identified by a client-chosen key. A retry returns the request's current
-    # state, because an earlier grant may no longer be valid. A finished request is remembered for
-    # longer than a retry can stay in flight.
+    # A lock request is identified by a key that the client chooses. A retry gets the request's
+    # current state, not the original response, because the lock may have been lost since then.
+    # Finished requests are remembered long enough to recognise any delayed retry.
 
     # -- acquiring
 
@@ -657,7 +654,6 @@ class StateMachine(State):
         return self._ended.get(command.key) is None and not self._is_free(self._wanted(command))
 
     def _is_free(self, record: LockRequest) -> bool:
-        """Return whether no waiter or holder prevents granting all requested locks immediately."""
         locks = [self._lock_requests.locks.get(name) for name in record.names]
         return all(
             lock is None or (not lock.queue and admits(lock, record, self.limits)) for lock in locks
@@ -688,7 +684,7 @@ class StateMachine(State):
     # -- Errors
 
     def _refuse_memory(self) -> Refused | None:
-        """Reject a new lock request if there would be no room to remember it after it finishes."""
+        """Reject a new lock request if too many active and finished requests are already stored."""
         count, limit = len(self._lock_requests) + len(self._ended), self.limits.ended_places
         if count < limit:
             return None
@@ -711,7 +707,6 @@ class StateMachine(State):
         return Refused(Reason.TOO_MANY_LOCKS, message)
 
     def _refuse_locks(self, command: Acquire) -> Refused | None:
-        """Reject locks that the owner already holds or awaits, or that use a conflicting mode."""
         for name in command.names:
             request_id = self._lock_requests.request_of(command.owner, name)
             if request_id is not None:

@@ -94,7 +94,7 @@ class Unmet:
     mismatched: tuple[int, ...]
     """Indexes of the clauses that could not be compared because of a type mismatch."""
     entries: tuple[KeyValue, ...]
-    """The current entry of each existing key that the condition refers to."""
+    """The current value and metadata of each existing key that the condition refers to."""
 
 
 @value
@@ -128,7 +128,7 @@ class SessionResult:
 
 @value
 class Resolved:
-    """The final result of an earlier request; None if it was not and never will be applied.
+    """The final outcome of an earlier request: its result, or None if it will never be applied.
 
     If `omitted` is set, the result was truncated, and the missing values can be read at `revision`.
     """
@@ -140,7 +140,7 @@ class Resolved:
 
 @value
 class Replayed:
-    """The stored result returned for a retried mutation, and the revision after that mutation."""
+    """The response to a retried mutation: the stored result and revision of the first attempt."""
 
     result: "Result"
     revision: int
@@ -186,7 +186,7 @@ class Ending(IntEnum):
 
 @value
 class AcquireResult:
-    """The current state of a lock request, which can still change unless the request has ended."""
+    """The current state of a lock request: queued, granted or finished."""
 
     place: int
     """The lock request's ID. IDs are assigned in arrival order."""
@@ -195,7 +195,7 @@ class AcquireResult:
     fences: tuple[Fence, ...] = ()
     """For a granted request, the fencing token of each lock."""
     position: int = 0
-    """For a queued request, the largest number of requests ahead of it in any of its queues."""
+    """Number of waiters ahead of a queued request. With several locks, the largest such number."""
     holders: tuple[int, ...] = ()
     """For a queued request, the fencing tokens of up to 16 current holders."""
     ending: Ending | None = None
@@ -518,7 +518,7 @@ _FRAME = Struct("<BB")
 _ENCODERS = {
     form.kind: (_FRAME.pack(kind, _RESULT_VERSION), form.encode) for kind, form in _LAYOUTS.items()
 }
-_ENCODERS[Malformed] = _ENCODERS[Refused]  # sent between nodes as an ordinary rejection
+_ENCODERS[Malformed] = _ENCODERS[Refused]  # same wire format as any other rejection
 _READERS = {kind: form.read for kind, form in _LAYOUTS.items()}
 
 
@@ -545,8 +545,8 @@ def decode_result(data: bytes) -> Result:
 
 
 # -- Truncation of results that are too large to store for a retry
-# Truncation always keeps the status, counts and revisions, so a retry never sees a failed condition
-# as a success. Values are dropped first, then keys, operation results and lists.
+# Truncation drops values first, then keys, operation results and lists. It always keeps the status,
+# counts and revisions, so a retry still learns correctly whether the mutation succeeded.
 
 
 _MISMATCH_BYTES = 4  # encoded size of one clause index
@@ -555,8 +555,8 @@ _MISMATCH_BYTES = 4  # encoded size of one clause index
 def truncate(result: Result, limit: int) -> Result:
     """Shrink a result, if necessary, until its encoding has at most `limit` bytes.
 
-    Values are kept in order while they fit. If even the keys do not fit, a failed condition loses
-    its keys and a transaction its operation results. Any result fits into one key plus 400 bytes.
+    Values are omitted first. If that is not enough, the keys reported for a failed condition and
+    the results of a transaction's operations are dropped. At most one key plus 400 bytes remain.
     """
     if value_bytes(result) <= limit and len(encode_result(result)) <= limit:
         return result
@@ -566,7 +566,7 @@ def truncate(result: Result, limit: int) -> Result:
 
 
 def restored(result: Result) -> Result:
-    """Fill in the key of a result's previous entry, which truncation dropped as a duplicate."""
+    """Copy the key from a result's new entry to its old entry, from which truncation removed it."""
     match result:
         case PutResult(KeyValue() as entry, KeyValue(key=b"") as previous) | UpdateResult(
             KeyValue() as entry, KeyValue(key=b"") as previous
@@ -576,7 +576,6 @@ def restored(result: Result) -> Result:
 
 
 def _with_values(result: Result, size: int) -> Result:
-    """Omit the values that do not fit into `size` bytes."""
     match result:
         case PutResult() | DeleteResult() | UpdateResult() | TxnResult():
             return bounded(result, size)
@@ -588,7 +587,6 @@ def _with_values(result: Result, size: int) -> Result:
 
 
 def _shortest(bare: Result, limit: int) -> Result:
-    """Drop entries, operation results, list items and duplicate keys from a result."""
     match bare:
         case PutResult(KeyValue(), KeyValue() as previous) | UpdateResult(
             KeyValue(), KeyValue() as previous
@@ -606,7 +604,6 @@ def _shortest(bare: Result, limit: int) -> Result:
 
 
 def _missed(missed: Unmet, limit: int) -> Unmet:
-    """Truncate the details of a transaction's failed condition until the result fits the limit."""
     others = len(encode_result(TxnResult(missed, ()))) - len(encode_result(missed))
     kept = truncate(missed, limit - others)
     assert isinstance(kept, Unmet)

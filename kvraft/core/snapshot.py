@@ -75,7 +75,7 @@ _CAUSES = frozenset(Cause)
 
 
 class LoadedLeases:
-    """Loads leases. A lease that is one key's TTL is added later, when that key is loaded."""
+    """Loads leases from a snapshot. A lease that implements one key's TTL is added with its key."""
 
     def __init__(self, counters: Counters) -> None:
         self.leases = Leases(counters.next_lease_id)
@@ -167,10 +167,10 @@ class LoadedDeduplication:
 
 
 class LoadedHistory:
-    """Loads the history, after the keys have been loaded.
+    """Loads the history of changes from a snapshot, after the keys have been loaded.
 
     An event's new value is taken from the key's next event, or else from the key's current value.
-    Mismatches between events and keys are counted while loading, so the final check is O(1).
+    Each key's last event must match the key. Mismatches are counted, so the final check is O(1).
     """
 
     def __init__(self, counters: Counters, keyspace: Keyspace, recent: int) -> None:
@@ -320,7 +320,6 @@ def _is_asked_well(record: LockRequest) -> bool:
 
 
 def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
-    """Return whether a loaded request is consistent with a lock's earlier holders and waiters."""
     counted = record.mode == LockMode.COUNTED
     if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != record.capacity:
         return False

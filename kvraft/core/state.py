@@ -126,7 +126,7 @@ class State:
         """Names of the locks whose first waiter may have become grantable."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
-        """Leases that the current log entry is expiring; empty at all other times."""
+        """IDs of the leases that expire in the log entry being applied; empty between entries."""
         self._ending_requests: frozenset[int] = frozenset()
 
     # -- reading
@@ -199,7 +199,7 @@ class State:
         return self._history.compacted_revision
 
     def read_past(self, page: PastPage, steps: int | None = PAST_READ_STEPS) -> bool:
-        """Continue reading a page at a past revision; return whether the page is complete.
+        """Read more of a page of keys at a past revision; return whether the page is complete.
 
         Between calls, the state may change or be replaced by a snapshot.
         """
@@ -307,7 +307,7 @@ class State:
         return list_locks(self._lock_requests, after, prefix, limit)
 
     def blockers(self, name: bytes) -> list[str]:
-        """Return a lock's first waiter, the owner that blocks it, and each further blocker."""
+        """Return the chain of owners that wait for each other, from a lock's first waiter on."""
         return blockers(self._lock_requests, name)
 
     def has_places(self, owner: bytes) -> bool:
@@ -315,7 +315,7 @@ class State:
         return bool(self._lock_requests.of_owner(owner))
 
     def lease_extent(self, command: Release | LeaseRevoke) -> int:
-        """Return the number of keys and locks attached to the lease that a command affects."""
+        """Count the keys and locks on the lease that a Release or LeaseRevoke command affects."""
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
         if command.key is not None:
@@ -358,10 +358,10 @@ class State:
         )
 
     def successor(self, *, index: int, leap: int) -> Self:
-        """Return the initial state of a restored cluster. This state must not be used afterwards.
+        """Return the initial state of a cluster restored from this state, which becomes unusable.
 
         The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
-        Sessions and lock requests are dropped. So is the history, so old watches cannot resume.
+        Sessions, active lock requests and the history are dropped, so old watches cannot resume.
         Idempotency keys and finished lock requests are kept, because their clients may still retry.
         """
         old = self._counters()

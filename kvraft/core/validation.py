@@ -556,7 +556,8 @@ def operation_refusal(operation: SingleOperation, limits: RequestLimits) -> Refu
 def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0) -> bool:
     """Fast path: return True for a write that has no lease and is within all size limits.
 
-    `extra` is the size of the rest of the request. A compare-and-set's expectation is not checked.
+    `extra` is the size of the rest of the request. For a compare-and-set, the caller must still
+    validate the expected state.
     """
     if command.lease_id is not None or command.ttl_ms is not None:
         return False
@@ -897,7 +898,6 @@ def _limits(command: SetLimits) -> Refused | None:
 
 
 def _name(text: str) -> Refused | None:
-    """Reject a name or address that cannot be encoded in a log entry."""
     name = text.encode(errors="surrogatepass")
     if not 0 < len(name) <= _NAME_BYTES or name.decode(errors="replace") != text:
         return invalid(f"the name {text!r} must be 1 to {_NAME_BYTES} bytes of UTF-8")

@@ -15,8 +15,8 @@ RELEASES = {2: "0.1", 3: "0.2", 4: "0.3"}
 
 
 HELD = 1 << 15
-"""Flag set in a member's reported version while an operator holds back the upgrade. kvraft 0.1
-stores the number without interpreting it.
+"""A bit that a member sets in the version number that it reports, while an operator has paused the
+cluster upgrade. kvraft 0.1 stores the number without interpreting the bit.
 """
 
 
@@ -28,7 +28,7 @@ def known_version(command_version: int) -> int:
 def keeps_limits(version: int) -> bool:
     """Return whether a cluster restored from a backup keeps the backup's limits.
 
-    In version 2, limits cannot be changed, and every cluster uses those of its first leader.
+    At cluster version 2 it does not: the new cluster's first leader sets the limits permanently.
     """
     return version >= 3
 

@@ -119,8 +119,8 @@ def _count(keys: list[bytes], start: bytes, end: bytes | None) -> int:
 
 
 # -- The plan of one mutation
-# A plan lists a mutation's changes, and is either discarded or applied as a whole. It writes each
-# key at most once, because validation rejects transactions that write a key twice.
+# A mutation is first computed as a plan: a list of changes that is applied atomically or discarded.
+# A plan writes each key at most once, because a transaction that writes a key twice is invalid.
 
 
 class Plan:
@@ -129,7 +129,7 @@ class Plan:
     # Class-level defaults make this object cheap to create, but prevent the use of __slots__.
     attachments: Attachments | None = None
     overlay: Overlay | None = None
-    """A transaction's uncommitted writes; None outside a transaction, where no read needs them."""
+    """A transaction's uncommitted writes, which its own reads must see; None for other commands."""
     touched = 0
     """Number of keys written, deleted or scanned so far."""
     read_bytes = 0
@@ -308,9 +308,9 @@ class Plan:
         )
 
     def _next_key(self, start: bytes, end: bytes | None) -> bytes | None:
-        """Return the first stored key in a range, even if this transaction deletes it.
+        """Return the first key in a range, ignoring the uncommitted deletes of this transaction.
 
-        The locks required for such a key were already checked, and a second check is harmless.
+        The key is used only to check for required locks, and checking a deleted key is harmless.
         """
         return next(self.keyspace.between(start, end), None)
 
@@ -325,7 +325,7 @@ class Plan:
 
 
 # -- Planners for single mutations
-# Each function below prepares a mutation's changes and returns the result for the client.
+# Each function below computes one mutation's changes and result, without applying them.
 
 
 R = TypeVar("R", PutResult, UpdateResult)
@@ -396,7 +396,7 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
 
 
 def _bounded(plan: Plan, result: R) -> R:
-    """Apply the response size limit, except in a transaction, which applies it once at the end."""
+    """Limit the size of a result. Inside a transaction, only the combined result is limited."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 
 
@@ -738,7 +738,7 @@ def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # 
 
 
 def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
-    """Read a range in a transaction. Keys that it has deleted still count toward its work limit."""
+    """Read a range in a transaction. Keys deleted earlier in it still count as scanned keys."""
     overlay = plan.overlay
     assert overlay is not None
     entries: list[KeyValue] = []

@@ -43,7 +43,7 @@ class StoredState:
     term: int
     """Term of the last applied entry."""
     left_out: int
-    """Number of entries at the end of the log that were deliberately not applied."""
+    """Number of entries at the end of the log that were skipped at the caller's request."""
     doubts: Sequence[str] = ()
     """Warnings for the operator about writes that may have been lost to corruption."""
 
@@ -63,7 +63,6 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
 
 
 def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
-    """Rebuild the state from the intact parts of one or more damaged data directories."""
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, before)
     if not stored.machine.cluster_id:

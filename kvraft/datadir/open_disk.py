@@ -52,7 +52,7 @@ ANOTHER_BACKUP = "use another backup"
 UNPACKED_OR_ANOTHER = (
     f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
 )
-"""Advice for a damaged backup file. The usual advice, to rejoin the cluster, would not help."""
+"""Advice shown for a damaged backup file, in place of the usual advice to rejoin the cluster."""
 GONE = (
     "the data in %s is gone: it was deleted, moved or unmounted while the node was running; put "
     "it back, or start the node with --rejoin if other members have the data"
@@ -180,7 +180,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
 
 
 def refuse_stopped(directory: DataDirectory) -> None:
-    """Refuse to start a removed node, or a node that halted to protect its data until resumed."""
+    """Refuse to start a node that was removed, or that halted to protect its data."""
     if directory.facts.metadata.is_removed:
         raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
     name, reason = directory.identity.node_name, directory.facts.metadata.stopped
@@ -225,10 +225,10 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
 def check_members(
     disk: Disk, directory: DataDirectory, peers: Collection[str], *, has_port: bool = True
 ) -> None:
-    """Reject --peers names that differ from the initial members, as quorums might not overlap.
+    """Reject a --peers list that differs from the initial members, as quorums might not overlap.
 
-    The check is skipped once the log records the addresses of several members. A single-node store
-    cannot become a cluster through --peers. `has_port` is whether the node listens for peers.
+    This also prevents turning a single-node store into a cluster with --peers. The check is skipped
+    once the log records the addresses of several members, if the node listens for peers.
     """
     facts = directory.facts
     if directory.identity.cluster_id and not facts.metadata.members:
@@ -238,7 +238,7 @@ def check_members(
     recorded, rejoins = facts.metadata.addresses, directory.identity.rejoining
     has_had_peers = recorded and max(len(recorded), len(facts.metadata.members)) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
-        return  # a rejoining node's recorded member list may be outdated
+        return  # the stored member list may be outdated, so --peers cannot be checked against it
     members = recorded or facts.metadata.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
@@ -248,7 +248,7 @@ def check_members(
     if not members or set(members) == set(peers):
         return
     names = ", ".join(sorted(members))
-    if 1 in (len(members), len(peers)):  # checked even before bootstrap: one node is a quorum
+    if 1 in (len(members), len(peers)):  # check even before bootstrap: a single node can commit
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster with the members {names}",
@@ -278,7 +278,6 @@ def refuse_single(directory: DataDirectory) -> None:
 
 
 def _members_on_disk(opened: OpenDisk) -> Mapping[str, int]:
-    """Return the members from the newest snapshot, or else from the log's Bootstrap entry."""
     current = opened.snapshots.current
     members = [] if current is None else [*load_state(current).members.values()]
     if not members:
@@ -297,8 +296,8 @@ def _commands(entry: Entry) -> Sequence[Command]:
 def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
     """Mark an empty directory as rejoining after a disk loss; do nothing if it holds data.
 
-    A node that began to bootstrap is not marked, even if its log is still empty. A rejoining node
-    does not vote, so if all nodes crashed during bootstrap and were marked, none could ever vote.
+    A node that has begun to bootstrap a cluster is not marked, even if its log is empty. Rejoining
+    nodes do not vote, so a crash of all nodes during bootstrap would otherwise leave no voters.
     """
     identity = directory.identity
     if identity.rejoining:
@@ -327,7 +326,7 @@ def restore(opened: OpenDisk, path: str) -> None:
     """Install a backup as the initial state of a new cluster."""
     identity = opened.directory.identity
     if identity.origin and identity.cluster_id == 0:
-        # The backup is already restored, and the node is waiting for the other members.
+        # An earlier start restored the backup, but the new cluster has not been bootstrapped yet.
         try:
             is_another = identity.origin != _origin_of(verify_backup(opened.disk, path))
         except StorageError:

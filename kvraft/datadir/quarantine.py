@@ -48,7 +48,10 @@ def metadata_of(config: ServerConfig) -> NodeMetadata:
 
 
 def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
-    """Return the other members, from the newest list that a peer sent or else from `known`."""
+    """Return the other members' names, from the newest member list that any peer has reported.
+
+    If no peer has reported a list, use `known`, the names that this node knows locally.
+    """
     configured = [each for each in heard.values() if each.is_configured]
     newest = max(configured, key=lambda each: each.members_index, default=None)
     return sorted({*(known if newest is None else newest.members)} - {name})
@@ -57,7 +60,7 @@ def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello])
 def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
 ) -> Iterator[str]:
-    """Yield each reason why discarding the damaged data is unsafe, given the peers' handshakes."""
+    """Yield each reason why it is unsafe to discard the damaged data, based on the peers' state."""
     if is_set_aside(Path(directory.path).name):
         yield "this folder holds damaged data that was set aside earlier; check --data-dir"
     if directory.stopped:

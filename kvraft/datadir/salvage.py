@@ -48,7 +48,7 @@ class _Log:
     committed_index: int = 0
     last_index: int = FIRST_INDEX
     lost_behind: int = 0
-    """Number of damaged records after the last intact entry that are known to have been synced."""
+    """Number of log records after the last intact entry that were once durable but are now lost."""
 
 
 class _Pieces:
@@ -87,7 +87,7 @@ class _Pieces:
             self._previous[name] = previous_term
 
     def behind(self, base: _Id) -> list[Entry]:
-        """Return the log entries that follow the snapshot entry `base`, up to the newest entry."""
+        """Return the log entries that follow the snapshot whose last included entry is `base`."""
         at, found = max(self._entries, default=base), []
         if at <= base:
             return []
@@ -99,8 +99,8 @@ class _Pieces:
                     _MORE_DATA,
                 )
             found.append(self._entries[at])
-            # If the previous entry's term is unknown, only an entry of the same term can be
-            # trusted.
+            # If the term of the preceding entry is unknown, assume that the term did not change.
+            # That entry is then used only if it exists with this term.
             guess = base.term if at.log_index - 1 == base.log_index else at.term
             at = _Id(self._previous.get(at, guess), at.log_index - 1)
         if at != base:

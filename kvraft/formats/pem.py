@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
 _MAY_BE_KEY = re.compile(
-    # Matches PEM content, or 40 base64 characters that mix upper case, lower case and digits.
+    # Matches a PEM header, or 40 characters that look like random base64, and all text after it.
     r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])(?=[A-Za-z+/=]{0,39}[0-9])"
     r"[A-Za-z0-9+/=]{40}.*",
     re.DOTALL,

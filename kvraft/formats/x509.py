@@ -43,7 +43,7 @@ class Certificate(NamedTuple):
     subject: bytes = b""
 
     def is_due(self, now: datetime) -> bool:
-        """Return whether renewal is due: under 30 days and under a third of the lifetime remain."""
+        """Return whether the time to expiry is under 30 days and under 1/3 of the lifetime."""
         return now > self.end - min(MONTH, (self.end - self.begin) / 3)
 
 
@@ -56,8 +56,8 @@ def certificates_in(pem: bytes) -> Iterator[Certificate]:
 def in_force(authorities: Sequence[Certificate], own: Certificate) -> Sequence[Certificate]:
     """Return the CA certificates whose expiry should cause a warning.
 
-    An expired CA may remain in the file next to its replacement. It is ignored, unless it is the
-    only issuer of the node's own certificate. If every CA has expired, all are returned.
+    Expired CAs are normally left out, because they may remain in the file after being replaced.
+    They are included if no valid CA issued the node's certificate but they did, or if all expired.
     """
     now = datetime.now(UTC)
     valid = [each for each in authorities if each.end > now]

@@ -74,8 +74,8 @@ class Certificates:
     ) -> None:
         """Load the TLS files. Raises TlsError if they do not match or no client could connect.
 
-        `host` is the name that clients verify, or None for peers. With `for_grpc`, a key type that
-        gRPC does not support is an error, unless `for_http` shows that HTTP can still use it.
+        `host` is the name that clients verify, or None for peers. If the files are used for gRPC
+        but not for HTTP, a key type that gRPC does not support is also an error.
         """
         self._files = files
         self._host = host
@@ -91,10 +91,10 @@ class Certificates:
     def refresh(self) -> bool:
         """Reload the files if they have changed, and return whether new files are in use.
 
-        The files are not replaced atomically, so they are loaded only once two calls find them
-        unchanged. If the new files are unusable or would break connections that work now, the old
-        files stay in use and TlsError is raised once. Later calls retry, because a file may become
-        readable, or a certificate that is not valid yet may become valid.
+        The files are not replaced atomically, so they are loaded only after they have stayed the
+        same for two calls. If the new files are unusable, the old ones stay in use and TlsError is
+        raised once. The same happens if they would break connections that work now. Later calls try
+        again, because a file may become readable or a certificate may become valid.
         """
         before, self._seen = self._seen, _versions(self._files)
         if before != self._seen:
@@ -122,7 +122,7 @@ class Certificates:
         client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, self._files)
         if instead_of is not None and (fault := self._new_fault(instead_of, pem)):
             raise TlsError(f"{fault} (if this is intended, restart the node)")
-        # Once gRPC works, a reload must not switch to files that gRPC cannot use.
+        # If gRPC can use these files, later reloads must reject files that gRPC cannot use.
         self.without_grpc, self._may_lack_grpc = without_grpc, without_grpc is not None
         self._chain = [*certificates_in(pem.cert)]
         self._authorities = [*certificates_in(pem.ca)]
@@ -165,8 +165,8 @@ class Certificates:
 
     def _new_fault(self, old: TlsPem, new: TlsPem) -> str | None:
         """Return why the new certificate fails a check that the old one passes, or None."""
-        # Clients may trust a CA that is not in the CA file, so also compare with any issuer
-        # trusted.
+        # Clients may trust a CA that is missing from this node's CA file. If the old certificate
+        # fails the check, compare the two certificates again without verifying their issuers.
         for is_known in (False, True):
             if _fault(old, self._files, self._host, is_known=is_known) is None:
                 return _fault(new, self._files, self._host, is_known=is_known)
@@ -182,7 +182,6 @@ class Certificates:
 
 
 def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
-    """Return the reason why no gRPC client could connect with these files, or None."""
     own = next(certificates_in(pem.cert), None)
     if own is not None and own.key not in FOR_GRPC:
         return (
@@ -256,7 +255,7 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
     """
     client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
     server = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    if host is not None:  # for the client listener, verify only the server and its host name
+    if host is not None:  # act like an API client: verify the server's certificate and host name
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)

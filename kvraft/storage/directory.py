@@ -38,7 +38,7 @@ _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
 _DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
-"""The files to move aside when the data is damaged. The identity file moves first, so that no
+"""The files to quarantine when the data is damaged. The identity file is moved first, so that no
 kvraft version can start on a partly moved directory.
 """
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})

@@ -130,15 +130,15 @@ class OsDisk:
                     raise DiskFailed(str(existing), "mkdir", to)
                 missing.append(existing)
                 existing = existing.parent
-        # A process killed between mkdir and fsync may have left a directory that is not yet
-        # durable. If the parent is unreadable, kvraft did not create the directory, so the fsync is
-        # skipped.
+        # Sync the parent of the deepest existing directory, because an earlier process may have
+        # been killed between mkdir and fsync. Skip this if the parent is unreadable, as kvraft then
+        # did not create the directory.
         if os.access(existing.parent, os.R_OK):
             try:
                 self.sync_dir(str(existing.parent))
             except DiskFailed as error:
                 if missing or not _syncs_nothing(error.__cause__):
-                    # The error is ignored only for a parent that cannot be synced at all.
+                    # Tolerate only a parent whose file system does not support fsync.
                     raise
         for level in reversed(missing):
             with _explained("mkdir", str(level)):
@@ -311,7 +311,6 @@ def _read_direct(path: str, offset: int, size: int) -> bytes:
 
 
 def _syncs_nothing(error: BaseException | None) -> bool:
-    """Return whether fsync failed because the file system is read-only or does not support it."""
     return isinstance(error, OSError) and error.errno in (*_NO_FSYNC, errno.EROFS)
 
 
@@ -326,7 +325,6 @@ def _give_to_owner(path: str) -> None:
 
 @contextmanager
 def _explained(operation: str, path: str) -> Iterator[None]:
-    """Turn an `OSError` into a `StorageError` that names the operation and the path."""
     try:
         yield
     except OSError as error:

@@ -1,6 +1,6 @@
 """Storage errors. They stop the node, and must never be retried or ignored.
 
-The exception is damage found by the scrubber, which a running node repairs from memory.
+Only damage found by the background file check is not fatal: the node repairs it from memory.
 """
 # ruff: noqa: N818 - the exceptions are named after the problem, such as DamagedLog
 
@@ -36,7 +36,7 @@ class DamagedFile(StorageError):
     """File corruption that a crash cannot explain, with the file name and offset."""
 
     def __init__(self, file: str, offset: int, problem: str, advice: str = "") -> None:
-        """Without `advice`, the error tells the operator to rejoin with an empty directory."""
+        """The default `advice` tells the operator to rejoin with an empty data directory."""
         super().__init__(f"{file} is damaged at offset {offset}: {problem}", advice or _REJOIN)
         self.file = file
         self.offset = offset

@@ -17,10 +17,10 @@ from kvraft.storage.small_file import SmallFile, require_content
 _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
-"""The fields that kvraft 0.2 knows. It rejects other fields, so they are omitted while empty."""
+"""The fields that kvraft 0.2 accepts. To allow a downgrade, other fields are saved only if set."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
-_COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, index, term, term when the commit was seen
+_COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, entry index, entry term, node's current term
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
 METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
@@ -30,7 +30,7 @@ _SLOT_BYTES: Final = 512
 CommitRecord = tuple[int, int, int]
 """A committed entry's index and term, and the term in which the node learned of the commit."""
 Start = tuple[int, int, int]
-"""The index and term of a term's first entry, and a digest of the entry that follows it."""
+"""Identifies a term's history: its first entry's index and term, and a hash of the next entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,32 +38,32 @@ class NodeMetadata:
     """The membership state that determines whether this node may run and vote."""
 
     members: Mapping[str, int] = field(default_factory=dict)
-    """Each member's data directory ID, as seen before this node's first vote (0 if unknown). If the
-    mapping is empty, the node belongs to no cluster yet and does not vote.
+    """The members and their data directory IDs (0 if unknown), saved before this node first votes.
+    If the mapping is empty, the node belongs to no cluster yet and does not vote.
     """
     origin: int = 0
     """Fingerprint of the backup from which another member restored this cluster, or 0."""
     stopped: str = ""
     """Why the node halted to protect its data; empty if it did not, or was resumed."""
     disk_ids: Sequence[int] = ()
-    """The IDs that this data directory has received by disk ID rotation; the last is current."""
+    """The successive IDs that were assigned to this data directory; the last one is current."""
     next_disk_id: int = 0
     """The ID that this data directory will use once the cluster has recorded it, or 0."""
     successors: Sequence[tuple[int, int]] = ()
-    """Pairs of the old and the new ID of another member's data directory. A peer that knows only
-    its old ID is running on an outdated copy of its data.
+    """(old ID, new ID) pairs for the data directories of other members. If a peer presents an old
+    ID and does not know the new one, it was started on an outdated copy of its data.
     """
     members_index: int = 0
-    """Log index at which the cluster recorded this data directory's current ID. The stored member
-    list is from that index, which the local log may not have reached yet.
+    """Index of the log entry that recorded this data directory's current ID. `members` is the
+    member list as of that entry. This node's own log may not contain the entry yet.
     """
     addresses: Mapping[str, str] = field(default_factory=dict)
     """Member addresses cached from the log, for use before the log is read or if it is damaged.
     This cache is never used to count a quorum.
     """
     given: Mapping[str, str] = field(default_factory=dict)
-    """The `--peers` and `--join` addresses from the last time that this node ran at the address
-    that the cluster has on record for it.
+    """The addresses given in `--peers` and `--join` at an earlier start. They are updated only when
+    the node runs at the address that the cluster has recorded for it.
     """
     is_removed: bool = False
 

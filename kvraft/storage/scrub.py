@@ -32,7 +32,7 @@ class Damage(NamedTuple):
 
 
 class Progress(Enum):
-    """Whether the background check of the files has finished a full pass without finding damage."""
+    """The state of a background scan of the files that has found no damage: running or complete."""
 
     GOES_ON = "the pass is not over"
     ALL_WHOLE = "the pass is over"
@@ -71,9 +71,9 @@ class Scrubber:
         self._steps = self._pass()
 
     def step(self, *, anew: bool) -> Damage | Progress:
-        """Verify the next piece of the node's files (blocking). With `anew`, start a new pass.
+        """Verify the next piece of the node's files (blocking). With `anew`, start from the top.
 
-        A new pass also starts after damage. Raises WrongDirectory if the data directory is gone.
+        The scan also restarts after finding damage. Raises WrongDirectory if the directory is gone.
         """
         if anew:
             self._steps = self._pass()
@@ -95,7 +95,6 @@ class Scrubber:
                 yield Damage(part, error, snapshot)
 
     def _restore_small_files(self) -> Iterator[str]:
-        """Rewrite the damaged metadata files, and yield a description of each defect."""
         files: list[Restorable] = [*self._directory.small_files, self._store.pointer]
         for file in files:
             try:
@@ -106,7 +105,6 @@ class Scrubber:
                 yield error.fact
 
     def _snapshot(self, snapshot: SnapshotFile | None) -> Iterator[None]:
-        """Verify a snapshot, stopping early if a newer snapshot replaces it."""
         if snapshot is not None:
             for _ in verifying(_Uncached(self._disk), snapshot.path):
                 yield

@@ -14,7 +14,7 @@ from kvraft.storage.record import Record, decode
 
 SEGMENT = 255
 MARK = 254
-"""Reserved record kinds: a segment's header, and a marker that proves the log was synced."""
+"""Reserved record types: the segment header, and a marker that is written after an fsync."""
 LAST_FREE_KIND = 253
 FORMAT = 1
 _SEGMENT_PAYLOAD = struct.Struct(">HQ")
@@ -55,7 +55,7 @@ class Segment:
 
     first: int
     sequence: int
-    """Sequence number of the last intact record; if none, the number before the segment's first."""
+    """Sequence number of the last intact record, or `first - 1` if no record is intact."""
     end: int = 0
     """File offset just after the last intact record."""
     durable: int = 0
@@ -64,7 +64,9 @@ class Segment:
     """Number of initial records that repeat state from older segments; None without a header."""
     records: list[Record] = field(default_factory=list)
     starts: list[tuple[int, int]] = field(default_factory=list)
-    """For each intact record, the sequence number whose sync covers it, and its file offset."""
+    """(sequence number, file offset) of each intact record. A marker that confirms an fsync is
+    listed under the next record's sequence number.
+    """
 
     @property
     def complete(self) -> bool:
@@ -84,8 +86,8 @@ def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segme
 
 
 def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> None:
-    # The header's checksum has no salt, so another node's segment is not mistaken for a damaged
-    # one.
+    # The header's checksum is not seeded with the data directory's ID. A segment from another node
+    # can therefore be recognised as such, instead of being reported as corrupt.
     frame = decode(data, 0, 0)
     if frame is None or frame.kind != SEGMENT or frame.sequence != segment.first:
         return
@@ -109,7 +111,8 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
 def _read_records(data: memoryview, segment: Segment, salt: int) -> None:
     while frame := decode(data, segment.end, salt):
         if frame.kind == MARK and frame.sequence == segment.sequence:
-            # A sync marker reuses the last sequence number, and is synced with the next record.
+            # A marker that confirms an fsync has no sequence number of its own. It becomes durable
+            # together with the next record, so index it under that record's number.
             segment.starts.append((frame.sequence + 1, segment.end))
         elif frame.kind <= LAST_FREE_KIND and frame.sequence == segment.sequence + 1:
             payload = bytes(data[frame.start : frame.end])

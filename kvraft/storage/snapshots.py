@@ -104,7 +104,7 @@ class SnapshotStore:
             return self.current
 
     def unpin(self, snapshot: SnapshotFile) -> None:
-        """Allow a snapshot to be deleted again. If it is outdated, the next snapshot deletes it."""
+        """Stop protecting a snapshot file. Saving the next snapshot will then delete it."""
         with self._lock:
             self._pins[snapshot.path] -= 1
             if not self._pins[snapshot.path]:

@@ -1,8 +1,8 @@
 """The write-ahead log, which stores a node's log entries and votes in order.
 
-Only the event loop's thread calls `append` and `take`. `write` and `mark` may run on any thread,
-one call at a time, and `drop_before` on any single thread. Recovery requires that at most one batch
-is in flight between `take` and the end of `write`.
+Only the event loop's thread may call `append` and `take`. Any thread may call `write` and `mark`,
+but never concurrently. `drop_before` may run on one further thread. A batch must be fully written
+before the next one is taken, because crash recovery depends on that.
 """
 
 from collections import deque
@@ -83,10 +83,10 @@ class WriteAheadLog:
         self._salt = salt_of(disk_id)
         self._segments = found.segments
         self._offsets = found.offsets
-        self._begun_at = -found.tail_bytes  # total bytes written before the current segment
-        self._note_at = 0  # total bytes written at which the offset index gets its next entry
+        self._begun_at = -found.tail_bytes  # value of `bytes_written` when this segment began
+        self._note_at = 0  # index the next record's offset once `bytes_written` reaches this
         self._file: File | None = None
-        self._new_segment: int | None = None  # a segment whose directory entry is not yet durable
+        self._new_segment: int | None = None  # a new segment that still needs a directory fsync
         self._written = self._durable = self._marked = found.sequence
         self._failed = False
 
@@ -157,7 +157,7 @@ class WriteAheadLog:
         return self._durable
 
     def mark(self) -> None:
-        """Append a marker that proves the log was synced, to tell bit rot from a torn write."""
+        """Record that the last fsync completed, so that recovery can detect later corruption."""
         if self._failed or self._file is None or self._marked == self._durable:
             return
         self._failed = True

@@ -21,8 +21,8 @@ MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
 HICCUP_MS = 3.0
 STALL_MS = 50.0
-"""In the mean write latency, a write shorter than STALL_MS counts as at most HICCUP_MS. Such short
-delays often come from a busy CPU, and should not make a fast disk appear slow.
+"""When the mean write latency is computed, latencies between HICCUP_MS and STALL_MS are reduced to
+HICCUP_MS. Such delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
 QUICK_BYTES = 16 << 10
 """Largest batch that is written directly on the event loop."""

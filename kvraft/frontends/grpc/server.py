@@ -70,12 +70,12 @@ class Acceptors:
         self._core: Any = server._server  # type: ignore[attr-defined]  # noqa: SLF001 - see above
         self._methods = methods
         self._services, self._limits = services, services.limits
-        # Reject calls with a streaming handler, which need not wait for the request message.
+        # Use a streaming handler to reject a call at once, without waiting for its request message.
         self._refusing: Handler = grpc.stream_unary_rpc_method_handler(self._refuse)
         self._answering: set[asyncio.Task[None]] = set()
         self._others: set[asyncio.Task[None]] = set()
-        """Tasks that accept or reject calls. They are exempt from the limit on concurrent calls,
-        because otherwise the rejected retries of some clients could block all other clients.
+        """Tasks that are accepting or rejecting a call. They do not count toward the limit on
+        concurrent calls, or a flood of rejected retries could lock out all other clients.
         """
 
     def start(self) -> None:

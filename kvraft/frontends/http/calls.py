@@ -153,7 +153,7 @@ def of_cluster(cluster_id: int) -> Headers:
 
 
 def require_id(cluster_id: int, given: str | None) -> None:
-    """Reject a request meant for another cluster ID, because its revisions are not valid here."""
+    """Reject a request that expects another cluster ID; revisions differ between clusters."""
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
         text = f"{CLUSTER_HEADER} is {given:.99}, but this node belongs to cluster {known}"
@@ -220,8 +220,8 @@ def idempotency_key(request: Request) -> bytes | None:
 def _identify(request: Request, given: Any) -> None:
     """Use the Idempotency-Key header as a write's request ID, unless the body has an ID.
 
-    Other methods, including outcome queries, are safe to repeat. They ignore the header, because a
-    proxy may add it to any request.
+    Methods that do not take a request ID are safe to repeat. They ignore the header instead of
+    rejecting it, because a proxy may add it to any request.
     """
     once, fields = idempotency_key(request), given.DESCRIPTOR.fields_by_name
     is_change = "identity" in fields and "fences" in fields
@@ -278,7 +278,6 @@ class Rpcs:
 
 
 async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
-    """Run a streaming method with a single request, and return its last response."""
     last: Any = None
 
     async def see(response: Any) -> None:

@@ -188,7 +188,6 @@ class Connection(asyncio.Protocol):
     # -- reading
 
     def _read(self) -> None:
-        """Parse the received data, up to the end of one request."""
         while True:
             try:
                 event = self._http.next_event()
@@ -234,7 +233,6 @@ class Connection(asyncio.Protocol):
         return h11.Connection(h11.SERVER, max_incomplete_event_size=self._limits.head_bytes)
 
     def _takes(self, body_bytes: int) -> bool:
-        """Return whether a body of this size is allowed, and reject the request if it is not."""
         limit = self._limits.body_bytes
         if body_bytes > limit:
             self._refuse(413, f"body too large: at least {body_bytes} bytes; the limit is {limit}")
@@ -309,7 +307,6 @@ class Connection(asyncio.Protocol):
             self._go_on()
 
     def _write_whole(self, response: Response, *, with_body: bool = True) -> None:
-        """Send a complete response with a single write."""
         status, headers, body = response
         lines = [*headers, ("Date", formatdate(usegmt=True))]
         if status not in (204, 304):  # these statuses have neither a body nor a Content-Length
@@ -324,7 +321,6 @@ class Connection(asyncio.Protocol):
         self._transport.write(b"".join(part for part in parts if part))
 
     def _go_on(self) -> None:
-        """Wait for the next request, or close the connection if it cannot be reused."""
         self._task = None
         is_over = self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE
         if is_over or self._is_last:

@@ -49,7 +49,7 @@ TAG: Final = re.compile(rf'[\s,]*(?:(?:W/)?"([^"]*)"|(\d+{_CODING}*))\s*(?:,[\s,
 quotes is accepted too, because shells often strip the quotes.
 """
 ABSENT: Final = 0
-"""The revision that the ETag of a nonexistent key contains."""
+"""The revision number used in the ETag of a key that does not exist."""
 NO_REVISION: Final = -1
 
 
@@ -63,8 +63,8 @@ def tags_of(text: str) -> list[str]:
 
 
 def _revisions(header: str, text: str) -> list[int]:
-    """Return the revisions in the ETags of a header."""
-    if '"*"' in text:  # a quoted * would make a create-only write overwrite the key
+    # A quoted "*" matches no ETag, so If-None-Match would not prevent an overwrite.
+    if '"*"' in text:
         raise invalid(f"{header}: write * without quotes")
     tags = tags_of(text)
     if not tags:
@@ -89,7 +89,6 @@ def _condition(key: bytes, request: Request) -> kv_pb2.Condition | None:
 
 
 def _names_present(key: bytes, header: str, text: str) -> kv_pb2.Condition:
-    """Return a condition that is true if one of the header's ETags matches the key."""
     exists = kv_pb2.Clause(key=key, target=kv_pb2.TARGET_EXISTS, operator=kv_pb2.OPERATOR_EQUAL)
     exists.operands.add(flag=True)
     if text.strip() == "*":
@@ -124,7 +123,6 @@ FOR_WRITES: Final = ("kvraft-fence", CLUSTER_HEADER.lower(), NAME_HEADER.lower()
 
 
 def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteRequest) -> None:
-    """Set a mutation's request ID and fencing tokens from the HTTP headers."""
     refuse_headers(request, IGNORED)
     for name in request.headers:
         if name.startswith("kvraft-") and name not in FOR_WRITES:
@@ -161,7 +159,6 @@ def _no_such_key(key: bytes, header: kv_pb2.ResponseHeader) -> ProblemError:
 
 
 def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> ProblemError:
-    """Return the 412 error for a failed precondition, with the key's current entry."""
     revision, entry, text = ABSENT, None, "there is no such key"
     if unmet.entries:
         revision, entry = unmet.entries[0].mod_revision, entry_json(unmet.entries[0])
@@ -230,7 +227,7 @@ class Keys:
             raise invalid(text, 415)
         if request.headers.keys().isdisjoint(("content-length", "transfer-encoding")):
             text = "Content-Length is required, even for an empty value (with curl, add -d '')"
-            raise invalid(text, 411)  # without either header, the body would be ignored
+            raise invalid(text, 411)  # HTTP ignores a body whose length is not declared
         given = kv_pb2.PutRequest(
             key=key, value=request.body, keep_lease=query.flag("keep_lease"),
             condition=_condition(key, request),
@@ -279,7 +276,6 @@ class Keys:
 
 
 def _demand(given: kv_pb2.GetRequest | kv_pb2.ListRequest, query: Query) -> None:
-    """Set the revision and the consistency of a read from the query parameters."""
     revision = query.integer("revision")
     if revision is not None:
         given.revision = revision
@@ -304,7 +300,6 @@ def _revision(found: kv_pb2.GetResponse) -> int:
 
 
 def _is_named(request: Request, header: str, found: kv_pb2.GetResponse) -> bool:
-    """Return whether one of the ETags in a request header matches the stored entry."""
     text = request.headers.get(header.lower())
     if text is None:
         return False
@@ -336,8 +331,8 @@ def _type_of(value: bytes) -> str:
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000
 FOLDER_CHUNK: Final = 10
-"""Number of keys per read when listing with a delimiter. The number is small because one key is
-enough to list a folder, and the next read skips the folder's other keys.
+"""Number of keys fetched at a time for a listing that groups keys into folders. It is small,
+because only the first key of each folder is needed and the rest can be skipped.
 """
 
 
@@ -420,7 +415,6 @@ class _Page:
         return True
 
     def _next(self) -> str:
-        """Return the URL of the next page."""
         assert self._last is not None, "only the last page can be empty"
         parts = {"prefix": self._prefix, "delimiter": self._delimiter, "after": self._last}
         texts = {name: quote(data, safe="/") for name, data in parts.items() if data}

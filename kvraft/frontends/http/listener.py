@@ -80,7 +80,6 @@ class HttpListener:
             connection.abort()
 
     def _admit(self, sock: socket.socket) -> None:
-        """Start the handshake of a new connection, or close it at the connection limit."""
         if len(self._connections) + len(self._handshakes) >= self._limits.connections:
             sock.close()
             self._refuses(f"the limit of {self._limits.connections} connections is reached")
@@ -91,7 +90,6 @@ class HttpListener:
         greeting.add_done_callback(self._handshakes.pop)
 
     async def _handshake(self, sock: socket.socket) -> None:
-        """Perform the TLS handshake, if any, and start serving HTTP on the connection."""
         tls, connect = self._tls, asyncio.get_running_loop().connect_accepted_socket
         with suppress(OSError):  # the client disconnected, or its certificate was rejected
             if tls is None:

@@ -77,7 +77,7 @@ class NodeSample:
         return {peer: value for peer, value in found.items() if value is not None}
 
     def members(self, names: Sized) -> int | None:
-        """Return the number of the given members, or None while the membership is unknown."""
+        """Count the given cluster members; return None while the membership is unknown."""
         return len(names) if self.consensus.voters else None
 
     def info(self) -> Values:
@@ -574,7 +574,7 @@ SUFFIXES: Final = {Kind.COUNTER: "_total", Kind.INFO: "_info", Kind.GAUGE: "", K
 
 
 class _Seen(NamedTuple):
-    """One sample of all metrics."""
+    """The values of all metrics at one moment."""
 
     at: float
     values: Mapping[str, Values]

@@ -192,7 +192,6 @@ class HttpServer:
         await asyncio.gather(*(each.close(grace_s) for each in self._listeners))
 
     async def _answer(self, serve: Route, request: Request) -> Response | None:
-        """Serve a request, and convert any error into an HTTP response."""
         try:
             response = await serve(request, Query(request.target.partition("?")[2]))
         except (CallError, ProblemError) as error:
@@ -229,7 +228,8 @@ class HttpServer:
     def _check_origin(self, request: Request, path: str) -> None:
         """Reject cross-origin requests from browsers, including DNS rebinding attacks."""
         headers = request.headers
-        # Trust Sec-Fetch-Site: it is sent only over HTTPS or to localhost, so DNS rebinding fails.
+        # Browsers send Sec-Fetch-Site only over HTTPS or to localhost. DNS rebinding works in
+        # neither case, so the header can be trusted.
         if path in OPEN_PATHS or path in pages() or headers.get("sec-fetch-site") == "same-origin":
             return
         host = headers.get("host", "")
@@ -270,7 +270,6 @@ class HttpServer:
         return Response(204, [("Allow", "GET, HEAD, PUT, DELETE, POST, OPTIONS")])
 
     async def _call(self, request: Request, query: Query) -> Response:
-        """Serve a gRPC method that is called with a JSON body."""
         require_method(request, "POST")
         kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
         if kind != JSON_TYPE:  # requiring JSON makes browsers send a CORS preflight request
@@ -311,13 +310,11 @@ def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
 
 
 def _safe(response: Response) -> Response:
-    """Add the browser security headers to a response."""
     is_page = FOR_PAGES[0] in response.headers
     return response._replace(headers=(*response.headers, *(() if is_page else FOR_DATA), *SAFE))
 
 
 def _refusal(status: int, why: str) -> Response:
-    """Return the error response to malformed HTTP."""
     if why.startswith("illegal request line"):
         why = (
             "illegal request line; spaces and non-ASCII characters must be percent-encoded, "

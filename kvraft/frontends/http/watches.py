@@ -134,7 +134,6 @@ class Watches:
 
 
 def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
-    """Build a watch request from the query parameters and the Last-Event-ID header."""
     key, prefix = query.data("key"), query.data("prefix")
     if key is not None and prefix is not None:
         raise invalid("key and prefix cannot both be given")
@@ -145,7 +144,7 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
         wanted.prefix = prefix or b""
     after = query.integer("after")
     last = request.headers.get("last-event-id")
-    if last:  # the header overrides `after`, because a browser reconnects with the original URL
+    if last:  # Last-Event-ID overrides `after`, as a browser reconnects with the original URL
         after = whole_number("Last-Event-ID", last)
     if after is not None:
         wanted.start_revision = after + 1
@@ -161,9 +160,8 @@ def _text(data: bytes) -> bytes:
 def _lines(response: watch_pb2.WatchResponse) -> Iterator[bytes]:
     """Yield the lines of the server-sent events for one watch response.
 
-    Only the last event of a complete revision has an ID, so a client that reconnects in the middle
-    of a revision gets the whole revision again. An ID without data advances the client's resume
-    position.
+    A client resumes after the last event ID that it received. Only the last event of a revision has
+    an ID, so a partly received revision is sent again. Progress is reported as an ID without data.
     """
     events, through = response.events, response.revision
     for index, event in enumerate(events, 1):
