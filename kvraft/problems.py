@@ -65,7 +65,7 @@ class Code(Enum):
     )
     """A node runs a release that does not support the cluster version in use."""
     NAME_CONTESTED = "another process is, or recently was, running as {node}"
-    """A second process claims a node's name, and must retry while the first process is checked."""
+    """A second process uses a node's name, and is refused until the first is known to be dead."""
     DUPLICATE_PROCESS = (
         "two processes run as {node}, with the same disk ID: {peer} refused one, because another "
         "is running at the address that its --peers lists for {node}",
@@ -158,7 +158,7 @@ class Code(Enum):
         "to rejoin that cluster, start this node with --join and the address of a current "
         "member{detail}",
     )
-    """An empty node belongs to a cluster whose members no longer match the node's `--peers`."""
+    """A node has no data, and its `--peers` list is outdated because the membership has changed."""
     JOIN_UNREACHABLE = "{node} cannot reach its --join address {address}"
     """A new node cannot reach the address given with `--join`."""
     NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
@@ -197,7 +197,7 @@ class Code(Enum):
     PROMOTION_NEEDS_LEARNER = (
         "a second learner that has caught up, because two voters tolerate no failure"
     )
-    """A one-node cluster promotes no learner until a second learner has caught up."""
+    """A one-node cluster waits for two up-to-date learners before it promotes either of them."""
 
     # -- Network and replication
     NO_QUORUM = "{node} cannot reach a majority, and rejects client requests: {detail}"

@@ -113,8 +113,8 @@ class RaftEngine:
     def start(self) -> None:
         """Load the newest snapshot, and apply the later entries that are known to be committed.
 
-        This call blocks, and runs before the node serves requests. Without the later entries, an
-        isolated node would serve reads that lack writes which it had applied before its restart.
+        This call blocks, and runs before the node serves requests. If the node loaded only the
+        snapshot and then could not reach a leader, writes that it had already served would vanish.
         """
         shared, current = self._shared, self._shared.disk.current
         index, term = (current.index, current.term) if current is not None else (FIRST_INDEX, 0)
@@ -372,7 +372,6 @@ class RaftEngine:
             self._apply_soon()
 
     def _greet(self, peer: str, hello: Hello) -> bool:
-        """Return whether the peer has restarted; discard its acks if it has a new disk."""
         known, leader = self._links[peer].hello, self._leadership.current
         if leader and known and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
             leader.forget(peer)
@@ -381,10 +380,10 @@ class RaftEngine:
     # -- time
     @entry_point
     def tick(self) -> None:
-        """Run one loop iteration: check the timers, let PySyncObj work, and act on its new state.
+        """Run one event loop iteration: check the timers, run PySyncObj, and handle the results.
 
-        Timers are checked at most twice per `tick_ms`. Under load there are many iterations, and
-        checking the timers in each of them took a third of the CPU time of consensus.
+        The timers are checked at most twice per `tick_ms`. Under load, checking them in every
+        iteration used a third of the engine's CPU time.
         """
         shared = self._shared
         now = shared.runtime.now()
@@ -491,15 +490,14 @@ class RaftEngine:
             self._shared.runtime.wake()
 
     def _compare_history(self, peer: str) -> None:
-        """Check that a member's committed entries do not conflict with this node's log."""
         link, membership = self._links[peer], self._membership
         cluster_id, history = membership.local.identity.cluster_id, membership.committed_history
         newer = self._shared.switches.compare_newer
         for hello in (link.hello if link.is_reached else None, link.inbound_hello):
             if hello is None or not hello.cluster_id == cluster_id != 0:
                 continue
-            # A node that missed a change of the members' disk IDs may be an outdated copy. It must
-            # check whether it has since committed entries together with other copies.
+            # If this node missed a change of the members' disk IDs, it may be running on an old
+            # copy of its data. Check whether it has committed entries that the cluster has not.
             is_equal = hello is link.hello and membership.counts(peer)
             if (is_equal and not membership.is_behind(hello)) or (
                 newer and history.is_old(hello, membership.disks.stored)
@@ -591,7 +589,6 @@ class RaftEngine:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
-        """Schedule applying committed entries on a follower, at once if a read is waiting."""
         runtime = self._shared.runtime
         if self._reads.waiting:
             runtime.wake()
@@ -625,8 +622,8 @@ class RaftEngine:
         if kind == "request_vote":
             self._elections.request_votes()
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
-            # The three types above are dropped, because kvraft itself responds to vote requests and
-            # appends, and fails the pending commands when this node loses leadership.
+            # PySyncObj's vote responses, append responses and forwarded commands are dropped.
+            # kvraft sends its own responses, and fails pending commands when it loses leadership.
             self._shared.fatal(f"PySyncObj sent a message of the unknown type {kind}")
         return True
 
@@ -685,7 +682,6 @@ class RaftEngine:
 
 
 def _align(journal: Journal, disk: NodeDisk, flow: Flow, switches: Switches) -> None:
-    """Align the log with the newest snapshot, and drop the entries that the snapshot covers."""
     if (current := disk.current) is not None:
         journal.align(current.index, current.term, keep_suffix=switches.align_log_to_snapshot)
         journal.trim(current.index, flow.log_tail_bytes)

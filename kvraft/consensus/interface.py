@@ -95,7 +95,7 @@ class ConsensusStatus:
 
 
 class Committed(NamedTuple):
-    """A committed entry. Every leader of term `known_in` or later has this entry in its log."""
+    """Identifies a committed log entry. All leaders from term `known_in` onward have the entry."""
 
     log_index: int
     term: int
@@ -142,8 +142,8 @@ class Hello:
     term_starts: Sequence[TermStart] = ()
     """The first committed entry of each recent term, used to detect diverged logs."""
     members: Mapping[str, int] = field(default_factory=dict)
-    """The disk ID of each member as the sender knows it, or 0 if the member has no registered disk.
-    The sender's own ID appears once the sender may vote. Empty if the members are unknown.
+    """Maps each member to the ID of its data directory (0 if none), as known to the sender. The
+    sender's own ID is included only once it may vote. Empty if the sender knows no members.
     """
     next_disk_id: int = 0
     """The ID that the sender's disk will have after the pending disk ID rotation; 0 if none."""
@@ -233,9 +233,9 @@ class Application(Protocol):
         """Apply a committed entry, once per index and in order. An exception stops the node."""
 
     def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
-        """Return the members' disk IDs and the member list that a new log entry would set.
+        """Return the disk IDs and the member list that a log entry contains, without applying it.
 
-        Either part may be empty. The result is None for entries that do not concern membership.
+        An entry may contain only one of the two. Return None if it is not a membership change.
         """
 
     def begin_load(self, source: SnapshotSource) -> Loading:
@@ -254,7 +254,7 @@ class Application(Protocol):
         """Called when this node steps down or its leader changes; `leader` is None if unknown."""
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """On the leader, propose an entry that registers a member's new disk. Calls may repeat."""
+        """Propose registering a member's new disk. Leader only; duplicate calls are possible."""
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
         """On the leader, propose one log entry that registers new disk IDs for the members."""
@@ -390,7 +390,7 @@ class Consensus(LinkListener, Protocol):
         """Transfer leadership to `to`, or else to the most up-to-date voter; then call `done`."""
 
     def bootstrap(self, without: Collection[str]) -> str | None:
-        """Bootstrap the cluster without waiting for the given members; return any error text."""
+        """Bootstrap the cluster without waiting for the given members; return an error or None."""
 
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
@@ -401,9 +401,9 @@ class Consensus(LinkListener, Protocol):
         """
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
-        """Inform consensus of the state machine's member list. Call this before `set_members`.
+        """Pass the state machine's member list to consensus. Call this before `set_members`.
 
-        `is_recorded` is True if the list comes from a configuration entry, not from the bootstrap.
+        `is_recorded` is True if a membership change set the list, and False for the initial list.
         """
 
     def addresses(self) -> Mapping[str, str]:
@@ -431,7 +431,7 @@ class Consensus(LinkListener, Protocol):
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message to a peer; return False if the message was not queued.
 
-        If the send queue is full, a bulk message is rejected, and any other closes the connection.
+        A full queue rejects a `bulk` message. For other messages, overflow closes the connection.
         """
 
     # -- called by the driver

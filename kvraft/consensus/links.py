@@ -11,13 +11,13 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Problem
 
 # -- Connections
-# A node sends on connections that it dialled, and receives on connections that the peer dialled.
-# Whenever either connection opens or closes, a counter called the link's *epoch* increases.
-# Responses may then be lost, so pending requests and messages that await an fsync are dropped.
+# Each pair of nodes has two connections, and a node sends only on the one that it dialled.
+# Responses can be lost whenever either connection opens or closes. The node then increments a
+# counter, the link's *epoch*, and drops its pending requests and unsent messages for that peer.
 #
-# Several processes can claim one node name, because of a copied data directory or a wrong address.
-# The process that accepted our outbound connection owns the name while it stays connected. Messages
-# from any other process are buffered, and are read only if we later connect to it.
+# Two processes can claim the same node name, for example if a data directory was copied. The
+# process that accepted this node's outbound connection is treated as the real peer. Messages from
+# any other process are buffered, and are handled only if this node later connects to that process.
 
 
 _WAITING_MESSAGES = 256
@@ -77,7 +77,7 @@ class _Held:
 
 
 class Links:
-    """Tracks the connections with all peers, and sends messages at once or after an fsync."""
+    """Tracks the connections to all peers, and holds back messages that must wait for an fsync."""
 
     def __init__(
         self, shared: Shared, on_epoch: Callable[[str], None], disk_of: Callable[[str], int | None]
@@ -93,11 +93,11 @@ class Links:
         return self._of[peer]
 
     def add(self, peer: str) -> None:
-        """Start tracking a new member, so that warnings list the members oldest first."""
+        """Start tracking a new member. Warnings list members in the order they were added."""
         self._of.setdefault(peer, Link())
 
     def peek(self, name: str) -> Link:
-        """Return a node's connection state without creating a record, as it may be no member."""
+        """Return a node's connection state. Unknown nodes are not added to the tracked peers."""
         return self._of.get(name) or Link()
 
     def seen(self) -> list[Hello]:
@@ -118,7 +118,7 @@ class Links:
         }
 
     def one_way(self, since: float) -> list[str]:
-        """Return the peers that have had only an outbound connection since the given time."""
+        """Return the peers that this node reaches but that have not connected back for a while."""
         return sorted(
             peer
             for peer, link in self._of.items()
@@ -133,7 +133,7 @@ class Links:
         )
 
     def send_durable(self, peer: str, message: Message, *, hold: bool = True) -> None:
-        """Send a message after the log's fsync, unless a connection opens or closes before."""
+        """Send a message once the log is fsynced; drop it if the peer reconnects before then."""
         link, journal = self._of[peer], self._shared.journal
         if not link.outbound:
             return
@@ -217,7 +217,7 @@ class Links:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
-        """Return a peer's handshake with its new disk ID, if an ID rotation has since finished."""
+        """Return a peer's handshake, updated if the peer's disk ID has since changed."""
         before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
             # The peer may have announced a new disk ID after it sent this handshake.

@@ -58,7 +58,7 @@ class AppendAck(_AppendAnswer):
 
 @_message
 class Progress(_AppendAnswer):
-    """A rejoining node's response to an append. It drives flow control, but commits nothing."""
+    """A rejoining node's response to an append, used for flow control but not for commits."""
 
 
 @_message
@@ -101,7 +101,7 @@ class HigherTerm(Message):
 
 @_message
 class Heartbeat(Message):
-    """A leader's heartbeat. `heard` is the number of the receiver's last acknowledged heartbeat."""
+    """A leader's heartbeat. `heard` identifies the last heartbeat ack that the leader received."""
 
     number: int
     heard: int
@@ -213,7 +213,7 @@ TERM_MAX: Final = 1 << 62
 """Largest term accepted from a peer; a correct node never comes close to it."""
 
 _HEAD: Final = Struct("<BBQ")  # header: message type, encoding version, sender's term
-_APPEND: Final = Struct("<QQQQI")  # request number, previous index and term, commit, entry count
+_APPEND: Final = Struct("<QQQQI")  # sequence, previous index and term, commit index, entry count
 _ENTRY: Final = Struct("<QBI")  # a log entry's term, type and payload length
 _CHUNK: Final = Struct("<QQQQQ")  # snapshot index and term, offset, total size, commit index
 _COMMAND, _NO_OP = 0, 1
@@ -241,7 +241,6 @@ _FIXED: Final[dict[int, tuple[type[Message], Struct]]] = {
 
 
 def _packer(cls: type[Message], kind: int, body: Struct) -> Callable[[Message], bytes]:
-    """Return a function that encodes one type of fixed-size message with a single `pack` call."""
     whole = Struct(_HEAD.format + body.format[1:])
     fields = attrgetter("term", *(name for name in cls.__dataclass_fields__ if name != "term"))
     single = len(cls.__dataclass_fields__) == 1

@@ -13,7 +13,7 @@ class Timing:
     """
 
     heartbeat_ms: int = 100
-    """Heartbeat interval. It is a fifth of the minimum election timeout, to tolerate lost ones."""
+    """Heartbeat interval. Five fit into the minimum election timeout, so a few may be lost."""
     election_min_ms: int = 500
     """Minimum election timeout, and the retry interval for unanswered requests. A node that heard
     from its leader within this time refuses to vote (Raft thesis 4.2.3).
@@ -27,8 +27,8 @@ class Timing:
     redial_grace_ms: int = 50
     """Time for a disconnected leader to accept a new connection before followers campaign."""
     rank_delay_ms: int = 25
-    """Delay between the elections that successive followers start when the leader disconnects. The
-    delay avoids a split vote.
+    """When the leader disconnects, the followers start elections one after another, this far apart.
+    Staggering the elections avoids a split vote.
     """
     fast_retry_ms: int = 50
     """Retry delay for an early election that was started because the leader disconnected."""
@@ -43,18 +43,18 @@ class Timing:
     redial_ms: int = 50
     """Delay between attempts to connect to a peer. Up to 50 % of random jitter is added."""
     tell_commit_ms: int = 5
-    """Delay before the leader sends a new commit index in a separate message, if no append has
-    carried it. The delay can double under load. It is longer than the gap between one client's
-    writes, but too short for watchers to notice.
+    """Time that the leader waits for an append to carry a new commit index, before it sends the
+    index in a separate message. The wait can double under load. The value is longer than the gap
+    between one client's consecutive writes, but too short for watchers to notice.
     """
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
     """If a newly bootstrapped node sees no leader for this long, it repeats its handshakes."""
     rotation_ms: int = 10_000
-    """Time limit for a disk ID rotation, which normally takes milliseconds. During a rotation, a
-    newly started peer is refused as a possible copy unless it has the new disk ID. Without the
-    limit, a member that cannot reach the leader would refuse such peers forever.
+    """Time limit for replacing all members' disk IDs, which normally takes milliseconds. During the
+    replacement, a node refuses newly started peers with old IDs, because they may be copies. The
+    limit ensures that a node that cannot reach the leader does not refuse them forever.
     """
     lagging_follower_ms: int = 30_000
     """Time for which the log is retained for a lagging follower that makes no progress. It is long
@@ -67,20 +67,20 @@ class Timing:
     show that the peer is alive, because a proxy also accepts connections for a dead node.
     """
     lookup_ms: int = 200
-    """Timeout of a DNS lookup after which the peer's last known address is dialled instead."""
+    """Time to wait for a DNS lookup before falling back to the peer's last known address."""
     refused_redial_ms: int = 1_000
     """Delay before reconnecting after a refused handshake, which an operator usually has to fix."""
     unacknowledged_ms: int = 3_000
-    """TCP_USER_TIMEOUT: a connection with data unacknowledged for this long is closed, so that a
-    healed link is redialled instead of waiting for TCP's retransmission backoff.
+    """A connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
+    After a network outage, reconnecting is faster than waiting for TCP to retransmit.
     """
     resend_ms: int = 50
     """Minimum TCP retransmission timeout, instead of the default 200 ms (Linux 6.15 or newer). This
     halves the leader changes at 25 % packet loss. It must exceed TCP's 40 ms ack delay.
     """
     keepalive_ms: int = 1_000
-    """Idle time before the first TCP keepalive, and the interval between keepalives. An inbound
-    connection never writes, so only keepalives detect its loss.
+    """Idle time before the first TCP keepalive, and the interval between keepalives. A node only
+    reads from an inbound connection, so it needs keepalives to detect that the connection is dead.
     """
     close_ms: int = 250
     """Maximum time that a stopping node spends on sending its queued messages."""
@@ -202,11 +202,11 @@ class Switches:
     know_successors: bool = True
     """If disabled, a peer's old disk ID is still accepted after the peer announced a new one."""
     compare_newer: bool = True
-    """If disabled, a node does not check for diverged logs with peers that have newer disk IDs."""
+    """If disabled, a node skips the log divergence check for peers that know newer disk IDs."""
     compare_leader: bool = True
-    """If disabled, a node follows a leader on an unknown disk without comparing their logs."""
+    """If disabled, a node follows a leader with an unknown disk ID without comparing logs."""
     distrust_process: bool = True
-    """If disabled, a follower that lost entries gets all processes with its disk ID refused."""
+    """If disabled, a follower that lost entries is banned by disk ID instead of by process."""
     members_on_append: bool = True
     """If disabled, a configuration takes effect when it is applied, not when it is appended."""
     vote_for_newcomers: bool = True

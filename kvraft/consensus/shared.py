@@ -64,7 +64,7 @@ class Shared:
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether the disk hangs. If so, the node starts no elections and sends nothing as leader."""
+    """Whether an fsync is stalled. If so, the node neither campaigns nor sends as leader."""
     last_heartbeat: int = 0
     last_append: int = 0
     """Sequence number of the last append message sent. It is not reset in a new term."""

@@ -181,7 +181,6 @@ class Driver:
             logger.warning("slow disk: an fsync of the log took %.0f ms", slowest)
 
     def _watch_snapshot(self) -> None:
-        """Record the time of each new snapshot, including the snapshot loaded at startup."""
         index = self.engine.status().snapshot_index
         if index != self._snapshot_index:
             self._snapshot_index, self._snapshot_at = index, int(time.time())

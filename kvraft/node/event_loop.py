@@ -124,8 +124,7 @@ class LogHandler(logging.StreamHandler[TextIO]):
         number = stream.fileno()
         if not Path(f"/dev/fd/{number}").is_file():
             # A write to a nearly full terminal or pipe blocks even if `select` reports it writable.
-            # Reopen the stream as non-blocking, so that other processes that share it are not
-            # affected.
+            # Setting O_NONBLOCK would affect other processes that share the stream, so reopen it.
             with suppress(OSError):  # sockets and other users' terminals cannot be reopened
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)

@@ -70,8 +70,6 @@ CHANGES: Final = Request | Put | Delete | DeleteRange | CompareAndSet | Update |
 
 
 class _Snapshot:
-    """A snapshot held in memory, in the format of a backup file."""
-
     def __init__(self, log: "Log", revision: int) -> None:
         self.index, self.revision = log.index, revision
         self._log = log
@@ -245,7 +243,7 @@ class MemoryNode(Replica):
         self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
-        # The upgrade takes effect with the next log entry, so an empty entry follows it.
+        # Propose an empty entry last, because a version upgrade takes effect one entry later.
         for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):
             log.propose(encode_entry(Entry(None, commands)), lambda _: None)
         log.tick()

@@ -147,7 +147,6 @@ def _of_groups(process: Path, root: Path) -> Iterator[int]:
 
 
 def _upwards(folder: Path, top: str, path: str, names: tuple[str, ...]) -> Iterator[int]:
-    """Yield the memory limits of a cgroup and of its ancestors in the mounted hierarchy."""
     group = PurePosixPath(path)
     # In a container, the reported cgroup path may lie outside the mounted hierarchy.
     inside = group.relative_to(top) if group.is_relative_to(top) else PurePosixPath()

@@ -204,12 +204,10 @@ class Server:
         self._stop.set()
 
     def _warn(self, problem: Problem) -> None:
-        """Log a warning, and keep it for `kvraft status`."""
         self._warnings.append(problem)
         logger.warning("%s", problem)
 
     def _problems(self) -> Iterator[Problem]:
-        """Yield warnings about the settings, the certificates and the connections to peers."""
         yield from self._warnings
         yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._set_aside if Path(it).exists())
         if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
@@ -226,7 +224,6 @@ class Server:
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
     async def _serve_http(self, services: Services) -> "HttpServer | None":
-        """Start the HTTP and metrics listeners, if they are configured."""
         config = self._config
         if config.http_listen is None and config.metrics_listen is None:
             return None
@@ -491,7 +488,7 @@ def _serve(
 
 
 def _is_alone(config: ServerConfig) -> bool:
-    """Return whether this node is the cluster's only member, by both its settings and its data."""
+    """Return whether both the settings and the stored data show a single-node cluster."""
     has_grown = config.peer_listen is not None and len(metadata_of(config).addresses) > 1
     return config.is_single and not has_grown
 
@@ -515,7 +512,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     quiet_about_clients()
     allow_open_files()
     return_what_is_free()
-    # A node that restarted itself already has data, so --restore would be rejected.
+    # Ignore --restore when the node has restarted itself, because the data is already restored.
     if os.environ.pop(GOES_ON, None):
         config = replace(config, restore=None)
     watchdog = MemoryWatchdog(_does_not_fit)

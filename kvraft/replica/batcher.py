@@ -42,7 +42,7 @@ PACE_DECAY = 0.875
 
 
 def goes_first(command: Command, machine: StateMachine) -> bool:
-    """Return whether a keepalive may skip the queue, which is safe only once its lease exists."""
+    """Return whether a command may skip the queue. A keepalive must not overtake its grant."""
     return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
 
 
@@ -75,11 +75,11 @@ class Congestion:
         self._update_room()
 
     def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
-        """Update the queue's drain rate after proposing `batch`. `more` means a backlog remains.
+        """Update the queue's drain rate after proposing `batch`. `more` is True if commands remain.
 
-        The caller may skip this method while there is no backlog, but must still update `at`.
+        While there is no backlog, the caller may skip this method and only set `self.at` to `now`.
         """
-        if self.behind:  # the time is capped, so that a single stall does not distort the rate
+        if self.behind:  # cap each sample, so that a single stall does not distort the drain rate
             self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
             self._count = self._count * PACE_DECAY + self.behind
             self.command_s = self._spent_s / self._count
@@ -185,9 +185,9 @@ class Batcher:
     def start_term(self, nonce: int) -> None:
         """Add a random number to the first log entry that this leader proposes.
 
-        Nodes detect diverged logs by comparing the checksum of each term's first entry, so that
-        entry must be unique. The number is encoded as a keepalive for a nonexistent lock request,
-        which every version of kvraft ignores.
+        Nodes detect diverged logs by comparing checksums of that entry, so it must be unique. The
+        number is encoded as a keepalive for a nonexistent lock request, because every version of
+        kvraft ignores such a keepalive.
         """
         encoded, command = encode_known(Attach((nonce,)))
         self._nonce = _Waiting(command, encoded, inf, lambda _: None)
@@ -203,8 +203,8 @@ class Batcher:
     ) -> None:
         """Queue a command, or reject it at once if it would wait too long.
 
-        If `first` is set, the command skips the queue. If the time `gather_from` is given, the
-        command may be delayed briefly from that time, to form a larger batch.
+        If `first` is set, the command goes ahead of all normal commands. If `gather_from` is set,
+        the command may wait up to `gather_ms` after that time, so that it joins a larger batch.
         """
         ahead, congestion = len(self._first) + len(self._queue), self._congestion
         if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
@@ -252,8 +252,8 @@ class Batcher:
     def _may_propose(self) -> bool:
         """Return whether the limit on uncommitted log entries allows another proposal.
 
-        One extra entry is allowed after an entry with a single command. Otherwise, under light
-        load, a lock release would have to wait until another client's request has committed.
+        The limit is raised by one if the last entry has only one command, which indicates light
+        load. A lock release then does not have to wait for another client's request to commit.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
         return len(flights) < most or (len(flights) == most and len(flights[-1].batch) <= 1)
@@ -352,7 +352,7 @@ class Batcher:
             if nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
                 self._nonce = nonce
             if self._first or self._queue:  # more commands are queued, and may be ready to propose
-                if self._may_gather:  # a queued lock request is urgent if its lock is now free
+                if self._may_gather:  # stop delaying the batch if a requested lock has become free
                     self._may_gather = all(
                         self._may_still_gather(each.command) for each in self._queue
                     )

@@ -14,7 +14,7 @@ from kvraft.replica.traits import takes_space
 
 
 MEMORY_SHARE = 3
-"""The log kept for a lagging follower may take a third of the memory, as a restart loads it all."""
+"""Log retained for lagging followers is limited to 1/3 of memory, because a restart loads it."""
 LOG_BYTES = 1 << 30
 """The leader keeps up to this much log for a lagging follower, or twice the state size if that is
 larger. The log must hold all writes that arrive during a slow snapshot transfer.
@@ -26,8 +26,8 @@ def log_room(
 ) -> int:
     """Return the bytes of log to retain for a lagging follower. `memory_limit` is 0 if unknown.
 
-    Returns 0 if the disk might not hold the next snapshot and the log written until then, because a
-    full disk would stop all writes.
+    Return 0 if the disk might not have room for the next snapshot plus further log growth. A full
+    disk would stop all writes.
     """
     needed = 2 * (limits.free_disk_bytes + state_bytes)
     if free_disk_bytes is not None and free_disk_bytes < needed:
@@ -44,9 +44,9 @@ def log_room(
 
 
 WRITERS_SHARE = 3
-"""Throttled writes may use a third of a lagging follower's bandwidth. The rest is for catch-up."""
+"""While throttled, writes may use 1/3 of a lagging follower's replication bandwidth."""
 SLOWED_PERIODS = 9
-"""After this many seconds of throttling, the throttle pauses for a second to measure the load."""
+"""Seconds of throttling after which writes run freely for one second, to measure the demand."""
 BURST_S = 0.1
 """Burst size of the write throttle, in seconds. It compensates for the timer's coarse ticks."""
 HELD_CALLS, HELD_BYTES = 2_048, 8 << 20
@@ -56,13 +56,11 @@ values are half of a pipeline stream's limits, so that the stream still has room
 
 
 def is_slowed(command: Command) -> bool:
-    """Return whether a command may be throttled. Lease grants are exempt, as their TTL runs."""
+    """Return whether a command may be throttled. A delay would use up a new lease's TTL."""
     return takes_space(command) and not isinstance(command, LeaseGrant)
 
 
 class _Delayed(Caller[Answer | Denied]):
-    """A caller whose response is delayed until `deadline`."""
-
     __slots__ = ("answer",)
 
     def __init__(self, due: float, done: Done, answer: Answer) -> None:
@@ -138,7 +136,7 @@ class Throttle:
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
-        # Cap the charge, so that one large write does not get later writes rejected.
+        # Cap the tokens that one write takes, so that a large write causes no rejections.
         cost_s = min(size / self._rate, wait_s / 2)
         self._paid_at = paid_at + cost_s
         due = min(paid_at, (now + deadline) / 2)  # respond well before the client's deadline

@@ -52,7 +52,7 @@ class SpaceSaving(Generic[R]):
         return self._rows.get(key)
 
     def add(self, key: bytes, weight: int) -> R | None:
-        """Increase an item's weight and return its statistics. A weight of 0 evicts no item."""
+        """Add `weight` to an item and return its row. Adding 0 never evicts another item."""
         row = self._rows.get(key)
         if row is None:
             if len(self._rows) >= self._size:
@@ -67,7 +67,6 @@ class SpaceSaving(Generic[R]):
         return row
 
     def _replaced(self, key: bytes) -> R:
-        """Evict the item with the lowest weight, and return new statistics for `key`."""
         while True:
             known, lightest = self._heap[0]
             weight = self._rows[lightest].weight
@@ -139,9 +138,9 @@ class Contention:
         self.keys: SpaceSaving[KeyRow] = SpaceSaving(tracked, KeyRow)
         self.locks: SpaceSaving[LockRow] = SpaceSaving(tracked, LockRow)
         self._queued: set[int] = set()
-        """IDs of the queued lock requests. Timestamps alone would miss waits below 1 ms."""
+        """IDs of the queued lock requests, tracked so that waits under 1 ms are counted too."""
         self._holds: dict[int, tuple[int, tuple[bytes, ...]]] = {}
-        """The deadline and lock names of each lock holder that has a maximum hold time."""
+        """Maps each lock holder that has a maximum hold time to its deadline and its locks."""
         self.decided = 0
         self.conflicts = 0
         self.grants = 0

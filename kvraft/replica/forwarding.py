@@ -341,7 +341,6 @@ class Forwarder:
         return not self._sent
 
     def _is_broken(self, leader: str) -> bool:
-        """Return whether either of the two one-way connections to the leader is still down."""
         if leader in self._broken:
             peers = self._consensus.status().peers
             self._broken -= {peer.name for peer in peers if peer.connected}

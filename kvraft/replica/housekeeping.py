@@ -64,7 +64,6 @@ class Housekeeping:
             self._host.event(text, warning=True)
 
     def _watch_memory(self) -> None:
-        """Track changes of the memory limit, such as when a container is resized."""
         limit, before = self._host.memory_limit(), self.memory_limit
         if abs(limit - before) > before // NOISE_SHARE:
             text = f"the memory limit changed from {before >> 20} MiB to {limit >> 20} MiB"

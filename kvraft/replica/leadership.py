@@ -46,9 +46,9 @@ class ClusterClock:
 # -- Empty entries, which make leases and lock requests expire on time
 #
 # Leases and lock requests expire only when a log entry is applied, so the leader proposes an entry
-# at each expiry time. In between, it proposes entries at a quarter of the shortest TTL or lock
-# keepalive timeout, and at least every 10 s. A failover can delay an expiry by that interval, plus
-# the time without a leader, plus one commit.
+# at each expiry time. It also proposes entries periodically, to record the time. The period is a
+# quarter of the shortest TTL or lock keepalive timeout, and at most 10 s. A failover can delay an
+# expiry by one period, plus the time without a leader, plus the time for one commit.
 
 
 class Ticker:
@@ -239,11 +239,11 @@ class LeadershipTransfer:
         self._have_space.add(peer)
 
     def watch_disk(self, free_bytes: int) -> str | None:
-        """Transfer leadership if the leader's disk is nearly full, and return the successor.
+        """Transfer leadership if the leader's disk is nearly full, and return the chosen successor.
 
-        Called once per second. The successor needs twice the minimum free space, so that leadership
-        does not bounce back. The successor must also be fully caught up, because writes are blocked
-        while it catches up during the transfer.
+        Called once per second. The successor must have twice the minimum free space, so that it
+        does not soon have to transfer leadership again. It must also be fully caught up, because
+        writes are blocked during the transfer.
         """
         roomy = self._had_space = self._have_space
         self._have_space = set()

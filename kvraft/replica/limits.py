@@ -20,8 +20,8 @@ class ReplicaLimits:
     costs 1. Such a command takes about 23 ms, and gets a log entry of its own.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries. One more is allowed after an entry with a single
-    command. Commands that arrive at the limit are batched into the next entry. A value of 2 halved
+    """Maximum number of uncommitted log entries, plus one if the last entry has only one command.
+    Further commands wait and are batched into the next entry. In benchmarks, a value of 2 halved
     the batch size and cut throughput by a third, because each entry has a fixed CPU cost.
     """
     gather_ms: int = 20
@@ -34,8 +34,8 @@ class ReplicaLimits:
     commands fail at once with OVERLOAD. The value is far below typical client timeouts.
     """
     queue_burst: int = 4_096
-    """Number of commands that the leader queues in a burst, however long they will wait. A burst is
-    allowed if the queue was empty within the last `queue_wait_ms`.
+    """Number of commands that the leader accepts in a burst, regardless of their expected wait. The
+    load counts as a burst if the queue was empty within the last `queue_wait_ms`.
     """
     command_ms: float = 0.2
     """Initial estimate of the time per queued command, used until the leader has measured it."""
@@ -160,8 +160,8 @@ class ReplicaLimits:
     lock_position_ms: int = 1_000
     """Minimum interval between updates of a waiting lock request's queue position."""
     lock_pause_ms: float = 1.0
-    """The interval between queue position updates is at least this long per waiting lock request.
-    The updates therefore take at most a tenth of the event loop's time.
+    """Multiplied by the number of waiting lock requests, this gives the minimum interval between
+    updates of their queue positions. It limits the updates to a tenth of the event loop's time.
     """
     lock_grace_ms: int = 1_000
     """Time that a client has to reconnect after its lock request's stream breaks. After this time,

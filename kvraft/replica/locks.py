@@ -37,8 +37,8 @@ class Waiter:
     asked_again: int = 0
     """Log index at which any client last repeated this lock request."""
     has_entered: bool = False
-    """Whether the lock request was queued or granted while this stream was open. If so, the client
-    cannot have confirmed the grant through an earlier stream.
+    """Whether this stream saw the lock request become queued or granted. If not, the client may
+    already hold the lock through an earlier stream.
     """
     deadline: float = 0.0
     """Time of the next check of the request's position in the lock's queue."""
@@ -93,7 +93,7 @@ class Waiter:
             self.wake()
 
     def finish(self) -> None:
-        """Record that the client may have received the final state of its lock request."""
+        """Record that the final state of the lock request may have been delivered to the client."""
         self.is_finished = True
 
     def close(self) -> None:
@@ -105,10 +105,10 @@ class Waiter:
 
 # -- Releasing the lock requests of broken streams
 #
-# A node cannot tell a broken connection from a cancelled call, so it keeps the lock request for a
-# grace period. The client can repeat the request on any node, and all nodes see the repetition in
-# the log. Afterwards the node releases the request, unless the client has confirmed the grant. If
-# the release fails, the request expires later for lack of keepalives.
+# When a client's stream closes, the node cannot tell whether the client cancelled or lost its
+# connection. The node therefore keeps the lock request for a grace period, in which the client can
+# retry on any node. After that period, the node releases the request unless the log shows a retry
+# or a confirmed grant. If the release fails, the request expires later for lack of keepalives.
 
 
 Submit = Callable[[Command, float, Done], None]
@@ -166,7 +166,7 @@ class PendingReleases:
                 self._release(key, pending, now)
 
     def clear(self) -> None:
-        """Cancel all pending releases, as this node may have missed a client's reconnection."""
+        """Cancel all scheduled lock releases, because their clients may have reconnected unseen."""
         for key in list(self.by_key):
             self._drop(key)
 
@@ -200,7 +200,7 @@ class PendingReleases:
 
 ATTACHED_PLACES = RequestLimits().attached_places
 ATTACHES_A_LIMIT = 3
-"""Number of keepalives per timeout period of a lock request, so that losing one does no harm."""
+"""Number of keepalives sent within a lock request's timeout, so that one may safely be lost."""
 
 
 class LockHub:
@@ -213,7 +213,7 @@ class LockHub:
         machine: Callable[[], StateMachine],
         submit: Submit,
     ) -> None:
-        """`machine` returns the current state machine. Installing a snapshot replaces it."""
+        """`machine` is a getter, because installing a snapshot replaces the state machine."""
         self._alarm = alarm
         self._limits = limits
         self._machine = machine
@@ -269,7 +269,7 @@ class LockHub:
         self._wake_some()
 
     def replaced(self) -> None:
-        """Close all lock streams after installing a snapshot, which may have skipped changes."""
+        """Close all lock streams after a snapshot install, as they may have missed updates."""
         self._pending.clear()
         text = "this node lost track of the lock request while installing a snapshot"
         advice = "repeat the lock request with the same request key"
@@ -335,7 +335,7 @@ class LockHub:
         self._forget_closed([waiter])
 
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
-        """Handle the result of the Acquire command. Prefer this node's state if that is newer."""
+        """Handle the result of the Acquire command, or use the local lock state if it is newer."""
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
@@ -376,7 +376,6 @@ class LockHub:
             waiter.asked_again = index
 
     def _refresh(self, waiter: Waiter) -> None:
-        """Look up a stream's lock request, and schedule a wake-up if its state has changed."""
         machine = self._machine()
         if not waiter.index or machine.index < waiter.index:
             return
@@ -392,14 +391,12 @@ class LockHub:
                 self._schedule(waiter, now)
 
     def _schedule(self, waiter: Waiter, now: float) -> None:
-        """Schedule the next queue position update. The interval grows with the waiter count."""
         limits = self._limits
         period_ms = max(limits.lock_position_ms, len(self._waiters) * limits.lock_pause_ms)
         waiter.deadline = now + period_ms / 1000
         self._position_checks.add(waiter)
 
     def _attach(self, now: float) -> None:
-        """Send keepalives for the queued lock requests of this node; retry soon on failure."""
         period_s = self._attach_period_s()
         self._attach_at = now + period_s
         retry_at = now + min(period_s, self._limits.lock_retry_ms / 1000)

@@ -102,7 +102,7 @@ class Deadlines(Generic[D]):
     def __init__(self) -> None:
         self._buckets: dict[int, dict[D, None]] = {}
         self.first = math.inf
-        """A lower bound on the earliest deadline, in buckets. Removals do not update it."""
+        """The bucket of the earliest deadline. It may be too low after an object is removed."""
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets.values()))

@@ -21,7 +21,7 @@ from kvraft.replica.outcomes import Answer, Denied, Done
 POLL_S: Final = 0.1
 """Interval between the leader's checks of the members."""
 NEAR_POLLS: Final = 3
-"""A member is up to date if it has all entries that were committed this many checks ago."""
+"""A member counts as up to date if it is at most this many poll intervals behind the leader."""
 CONTACT_MS: Final = 300
 """To count as up to date, a member must have acknowledged a heartbeat sent within this time."""
 STEADY_S: Final = 1.0
@@ -97,7 +97,6 @@ class Reconfiguration:
         return None
 
     def _lacking(self, names: set[str], status: ConsensusStatus) -> str | None:
-        """Return an error message if fewer than a majority of the given voters are up to date."""
         behind = sorted(names - self._up_to_date(status))
         if 2 * len(behind) < len(names):
             return None
@@ -119,7 +118,7 @@ class Reconfiguration:
     def _hand_over(
         self, status: ConsensusStatus, wanted: Configure, deadline: float, done: Done
     ) -> None:
-        """Transfer leadership and make the caller retry, because a leader never removes itself."""
+        """Transfer leadership before the leader is removed, and tell the client to retry."""
 
         def handed(denied: Denied | None) -> None:
             text = f"{status.name} is the leader, and must transfer leadership before it is removed"

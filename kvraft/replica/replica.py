@@ -266,7 +266,7 @@ class Replica:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
-        if self.machine.cluster_id:  # at bootstrap, the cluster ID makes the first entry unique
+        if self.machine.cluster_id:  # not needed at bootstrap, which has a random cluster ID
             self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
         return LeaderState(
             ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
@@ -450,7 +450,7 @@ class Replica:
     def _slice(self, now: float) -> None:
         """Work on a snapshot or state hash for about 1 ms, then pause so that requests can run.
 
-        A write takes about ten event loop iterations. Without the pause, each would be delayed.
+        Without the pause, a write would lose 1 ms in each of its ten or so event loop iterations.
         """
         more = self._snapshotter.step(self.machine)
         if self._hashes.hashing:
@@ -545,7 +545,7 @@ class Replica:
     def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
         """Start proposing entries, now that this leader has applied an entry of its own term."""
         self._leading, self.leader = self._build_leader_state(self.now()), self.name
-        # Apply the members' memory limits now. Waiting a second could admit too many writes.
+        # Enforce the members' memory limits now, instead of at the next periodic check.
         self._update_limits()
         self._environment.wake()
 
@@ -605,7 +605,6 @@ class Replica:
         return self._denied_locally()
 
     def _denied_locally(self) -> Denied | None:
-        """Return an error if the node is shutting down or has not joined a cluster."""
         if self._stopping:
             text = f"{self.name} is shutting down"
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
@@ -641,7 +640,6 @@ class Replica:
         self._enqueue(forward.command, deadline, reply)
 
     def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
-        """Queue a command on the leader, unless the store lacks the space for it."""
         machine, kind = self.machine, command.__class__
         if kind is Configure:
             if self._leading:
@@ -662,13 +660,11 @@ class Replica:
             self._accepted()
 
     def _not_yet(self, command: Command) -> Denied:
-        """Return the error for a command that the cluster's current version does not support."""
         waits = waits_for(self.consensus, self.machine, version_of(command))
         text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
         return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
 
     def _no_quorum(self, text: str) -> Denied:
-        """Return a NO_QUORUM error, with a shorter retry delay just after losing the leader."""
         limits = self._limits
         is_soon = (self.now() - self._leader_lost_at) * 1000 < limits.soon_ms
         retry_ms = limits.retry_soon_ms if is_soon else limits.retry_ms

@@ -26,7 +26,7 @@ class Reports:
         self._name = name
         self._newest: dict[str, tuple[float, Report]] = {}
         self._known_since: dict[str, float] = {}
-        """When each peer was first seen. This gives the age of a peer that has not reported yet."""
+        """When each peer was first seen; used as the report time until the peer sends a report."""
 
     def tell(self, report: Report, now: float) -> None:
         """Send this node's status report to every peer whose version supports status reports."""
@@ -80,7 +80,7 @@ class Reports:
         said = sorted([own, *others])
         if len(said) > (1 + len(voters)) // 2:
             return said[len(said) // 2]
-        # Too few voters have reported their limit. If reports are expected, allow the default.
+        # Too few voters have reported a limit. While waiting for them, use at least the default.
         return max(own, RequestLimits().state_bytes) if self._expected() else own
 
     def _expected(self) -> bool:

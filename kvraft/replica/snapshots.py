@@ -133,7 +133,7 @@ class Snapshotter:
         def done() -> None:
             self._sink = None
             current = self._consensus.status().snapshot_index
-            if current < index:  # a newer snapshot from the leader has superseded this one
+            if current < index:  # discarded, because a newer snapshot is being installed
                 self._ask_again(serving)
                 return
             self.taken += current == index
@@ -216,7 +216,7 @@ class Hashes:
             request.marked = True
 
     def on_marker(self, machine: StateMachine, index: int, nonce: int) -> None:
-        """Start hashing the state, or report no hash if too many hashes are being computed."""
+        """Start hashing the state. If too many hashes are in progress, report an empty hash."""
         if len(self.hashing) >= self._limits.hash_views:
             self._report(HashReport(nonce, index, machine.revision, ""))
             return
@@ -291,8 +291,8 @@ SLICE_BYTES = 16 << 10
 """Snapshot bytes decoded per event loop iteration while loading. This takes 1 to 2 ms."""
 
 ROOM_BYTES = 1 << 20
-"""While loading a snapshot, a node checks its memory after each chunk of this size. A chunk of
-small keys takes five times its size in memory.
+"""A node that loads a snapshot checks its memory usage each time it has read this many bytes. Once
+decoded, small keys take five times as much memory.
 """
 
 

@@ -58,7 +58,7 @@ class Admission:
         return Code.STATE_LIMIT.of(used_bytes=machine.state_bytes, limit_bytes=self.state_limit)
 
     def problems_of_follower(self) -> list[Problem]:
-        """Return a warning if this follower's disk is too full for it to lead."""
+        """Return a warning if this follower has too little free disk space to become leader."""
         if self._has_disk:
             return []
         free, least = ((each or 0) >> 20 for each in (self.free_disk_bytes, self._least_free))
@@ -99,8 +99,8 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 # -- Memory: whether the smallest member can hold the state
 #
 # Every member holds the whole state in memory, so the member with the least memory limits the
-# store's size. The estimate covers normal operation, writing a snapshot, and loading one at
-# startup. A member that cannot hold both its state and an incoming snapshot restarts to install it.
+# store's size. The memory estimate covers normal operation, writing a snapshot, and startup. It
+# excludes installing the leader's snapshot, because a member can restart to make room for that.
 
 
 PROCESS_BYTES = 64 << 20
@@ -137,7 +137,7 @@ class MemoryMonitor:
             self.smallest, self._index = smallest, -1
 
     def shortage(self, machine: StateMachine) -> Problem | None:
-        """Return a warning if the state needs more memory than the smallest member has."""
+        """Return a warning if the state needs more memory than the lowest limit of any member."""
         if self.smallest is not None and machine.index != self._index:
             self._index, (allowed, name) = machine.index, self.smallest
             needed = self.needed_bytes(machine, allowed)
@@ -173,9 +173,9 @@ class MemoryMonitor:
         )
 
     def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:
-        """Estimate the peak memory of a member whose memory limit is `allowed` (0 if unknown).
+        """Estimate a member's peak memory usage. `allowed` is its memory limit, or 0 if unknown.
 
-        If `history` is given, the estimate uses it as the size limit of the store's history.
+        `history` overrides the configured size limit of the store's revision history.
         """
         amounts = machine.amounts()
         log = max(self._limits.snapshot_log_bytes, amounts.state_bytes // 2)
@@ -196,11 +196,11 @@ class MemoryMonitor:
 
 
 def history_bytes(amounts: Amounts, limit: int) -> int:
-    """Estimate the memory that the history of old values will use once it reaches its limit.
+    """Estimate the memory that the revision history will use once it reaches its size limit.
 
-    This memory must be reserved. Otherwise a store could fill up so far that overwrites run out of
-    memory, and deleting would not help, because the history keeps deleted values. Each event is
-    assumed to be as large as the average key and value, unless the existing history is larger.
+    Without this reserve, overwriting keys in a full store could exhaust the memory. Deleting keys
+    would not help, because the history keeps deleted values. The estimate uses the average size of
+    a key and its value, but is raised if the existing history is already larger.
     """
     keys, events = amounts.keys, amounts.events
     usual = amounts.state_bytes // keys if keys else USUAL_BYTES

@@ -44,19 +44,19 @@ from kvraft.core.machine import StateMachine
 
 
 JSON_BYTES_A_COST = 4_096
-"""Bytes of JSON that can be parsed and serialized in the time of one put (0.2 ms)."""
+"""Parsing and serializing this many bytes of JSON takes as long as one put (0.2 ms)."""
 COPIED_BYTES_A_COST = 65_536
-"""Bytes that can be copied into a new value in the time of one put (0.2 ms)."""
+"""Copying this many bytes into a new value takes as long as one put (0.2 ms)."""
 ENTRIES_A_COST = 40
-"""Number of keys that a range read can return in the time of one put (0.2 ms)."""
+"""Reading this many keys in a range takes as long as one put (0.2 ms)."""
 CLAUSES_A_COST = 4
-"""Number of condition clauses that can be evaluated in the time of one put, without JSON."""
+"""Evaluating this many comparisons that need no JSON parsing takes as long as one put."""
 NAMES_A_COST = 16
-"""Number of lock queues that a request can enter or leave in the time of one put (0.2 ms)."""
+"""Adding a request to this many lock queues, or removing it, takes as long as one put (0.2 ms)."""
 PLACES_A_COST = 40
-"""Number of lock request keepalives that can be applied in the time of one put (0.2 ms)."""
+"""Applying this many keepalives for lock requests takes as long as one put (0.2 ms)."""
 STEPS_A_COST = 200
-"""Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
+"""Checking this many lock requests for a deadlock takes as long as one put (0.2 ms)."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
 
@@ -143,8 +143,8 @@ class EntryCosts:
 
 # -- Commands that add data
 #
-# Sessions, stored write results and lock requests have their own limits, and do not count as data.
-# A delete therefore works when the store is full, even if it needs a session or a lock.
+# Sessions, stored write results and lock requests have their own limits, and do not count toward
+# the store's size. Deleting from a full store thus works even if it needs a session or a lock.
 
 
 FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
@@ -184,8 +184,8 @@ class Traits(NamedTuple):
     call: str = ""
     """The command's protobuf field name in a pipeline call; empty if it cannot be pipelined."""
     passes: bool = False
-    """Whether an overloaded leader still accepts the command, such as a keepalive or lock release.
-    Releases do not skip the queue, because an earlier command may need the lock or lease.
+    """Whether an overloaded leader still accepts the command, as it does keepalives and releases.
+    Releases still wait in the queue, because an earlier command may need the lock or lease.
     """
     is_urgent: bool = False
     """Whether the command may skip the leader's queue, as keepalives do."""

@@ -14,11 +14,11 @@ Submit = Callable[[MemberDisk | Upgrade, Callable[[Answer | Denied], None]], Non
 
 
 class Upgrades:
-    """Records the version that each member runs, and upgrades the cluster once all support it.
+    """Records each member's version, and raises the cluster version once all members support it.
 
-    A member can be downgraded until the cluster has upgraded. The leader proposes one change at a
-    time. It proposes none while a member's disk ID is changing, because each change rewrites the
-    member's whole record and would restore the old disk ID.
+    Until then, a member can be downgraded. The leader proposes one version change at a time. It
+    waits while a member's disk ID is changing, because a version change rewrites the member's whole
+    record and would undo the new disk ID.
     """
 
     def __init__(
@@ -98,7 +98,6 @@ class Upgrades:
             )
 
     def _settle(self, outcome: Denied | None) -> None:
-        """Send `outcome` to all clients that asked to pause or resume the upgrade."""
         self._hold = None
         for caller in self._holders:
             self.deadlines.discard(caller)
@@ -106,9 +105,7 @@ class Upgrades:
         self._holders.clear()
 
     def _too_late(self, machine: StateMachine) -> Denied | None:
-        """Return an error if the cluster already uses the newest version that any member
-        supports.
-        """
+        """Return an error if no upgrade is pending, so that there is nothing to pause."""
         known = [known_version(each.command_version) for each in machine.members.values()]
         known += [hello.command_version for hello in present(self._consensus).values()]
         if machine.version < max(known):

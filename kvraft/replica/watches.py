@@ -236,8 +236,8 @@ class Message(NamedTuple):
     """One message on a watch stream."""
 
     changes: list[Change]
-    """The events in order. Events after `revision` are part of a revision that is too large for one
-    message. If the client reconnects, it receives that whole revision again.
+    """The events in order. If a revision is too large for one message, its events are split, and
+    `revision` stays below it until the last part. A client that reconnects gets all parts again.
     """
     revision: int
     """Revision up to which all events have been sent."""
@@ -441,7 +441,6 @@ class Watcher:
         return picked, True
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
-        """Return the next batch of events from a revision that is too large for one message."""
         begin = end = self._part
         size = 0
         for change in chunk.changes[begin:]:
@@ -487,7 +486,7 @@ class WatchHub:
     def __init__(
         self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
     ) -> None:
-        """`past` returns the current state machine. Installing a snapshot replaces it."""
+        """`past` is a getter for the state machine, because installing a snapshot replaces it."""
         self.limits = limits
         self.past = past
         self.now = alarm.now
@@ -657,7 +656,7 @@ class WatchHub:
             self._size_bytes -= before - topic.size_bytes
 
     def _mark_before_compaction(self, past: StateMachine) -> None:
-        """Send progress to idle watches, so that clients can still resume after a compaction."""
+        """Send idle watches the current revision, so clients can resume after a compaction."""
         self._marked_behind = (past.compacted_revision + past.revision) // 2
         for watcher in self._watchers:
             if watcher.sent_revision < self._marked_behind and watcher.is_idle:
@@ -677,7 +676,7 @@ class WatchHub:
         self._to_wake.append(watcher)
 
     def _flush(self, now: float) -> None:
-        """Wake the watches that have new events. The more watches, the later the next round."""
+        """Wake the watches that have new events, then pause in proportion to their number."""
         limits = self.limits
         woken = 0
         for topic in self._news:

@@ -71,7 +71,7 @@ FIRST_INDEX: Final = 1
 
 _ADD: Final = Struct("<QQB")  # log index, term, whether the entry is a no-op
 _CUT: Final = Struct("<Q")
-_TERM: Final = Struct("<QBB")  # term, may-not-vote and rejoined flags; the candidate's name follows
+_TERM: Final = Struct("<QBB")  # term, two flags of `Vote`; then the name of the node voted for
 _RESET: Final = Struct("<QQ")
 _MEMBERS: Final = Struct("<QQB")  # cluster ID, log index of the last change, number of members
 _MEMBER: Final = Struct("<QB")  # a member's disk ID and the length of its name, which follows
@@ -103,7 +103,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The members' registered disk IDs. A vote counts toward a quorum only from a listed disk."""
+    """The registered ID of each member's data directory. A vote counts only with that ID."""
 
     cluster_id: int = 0
     index: int = 0
@@ -215,10 +215,10 @@ def _members(data: bytes) -> Members:
 
 
 # -- Term starts, which distinguish two histories even after their entries are trimmed
-# Two logs can be compared by the start of each term, because all entries of a term come from one
-# leader. However, two clusters that run on copies of the same disks can start the same term at the
-# same index, and the first entry is always a no-op. So the checksum of each term's second entry is
-# compared too.
+# To compare two logs, it is normally enough to compare the index at which each term starts, because
+# a term has only one leader. Two clusters that run on copies of the same disks are the exception:
+# they can start the same term at the same index. A term's first entry is always a no-op, so the
+# checksum of its second entry is compared to tell such clusters apart.
 
 
 STARTS_KEPT: Final = 40
@@ -232,11 +232,11 @@ def term_starts(
 ) -> tuple[TermStart, ...]:
     """Return the first entry of each recent term up to `last_index`, oldest first.
 
-    `entries` is the log in memory. `older` has the first entries of terms that were trimmed.
+    `entries` is the in-memory log. `older` supplies the terms that were compacted out of that log.
     """
     first = entries[0]
     known = [start for start in older if start.log_index <= first.log_index]
-    # If the start of the log's oldest term is unknown, drop the earlier terms too, to avoid a gap.
+    # The list of terms must have no gaps, so discard the older terms if one is missing.
     if not known or known[-1].term != first.term:
         known = [TermStart(FIRST_INDEX, 0, 0)] if first.log_index == FIRST_INDEX else []
     at = 0
@@ -286,8 +286,8 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 
 
 _RECENT_SHARE: Final = 16
-"""The newest commands stay in memory, up to a total size of `Flow.log_tail_bytes` divided by this
-number. A healthy follower never needs older commands.
+"""Size of the in-memory cache of recent commands, as a divisor of `Flow.log_tail_bytes`. Only a
+lagging follower needs older commands, which are read from disk.
 """
 _STEPS: Final = 16
 """The commands in memory are evicted oldest first, in this many batches of similar size."""
@@ -341,7 +341,7 @@ class Journal:
         self.durable_sequence = log.sequence
         self.durable_index = self.entries[-1].log_index
         self.commit = self.getRaftCommitIndex()
-        """The commit index. It is not logged, as it could reach the disk before its entries do."""
+        """The commit index. If it were in the WAL, it could become durable before its entries."""
         self._applied = applied
         self._on_add = on_add
         self.on_cut: Callable[[int], None] | None = None
@@ -383,13 +383,13 @@ class Journal:
         raise JournalError(f"PySyncObj unexpectedly tried to compact the log at position {at}")
 
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
-        """Return an entry, or a size-limited prefix of a slice.
+        """Return one log entry, or the leading entries of a slice up to a size limit.
 
-        PySyncObj requests all entries to send or apply as one slice, and asks again for any
-        remainder. It also takes an open-ended slice to decide whether to truncate the log. That
-        slice must contain at least two entries if they exist.
+        A short result is safe, because PySyncObj asks again for the remaining entries. However,
+        PySyncObj also uses an open-ended slice to decide whether to truncate the log, so such a
+        slice always returns at least two entries if they exist.
 
-        An entry that was evicted from memory has an empty command, which `with_commands` reloads.
+        An entry that was evicted from memory has an empty command; `with_commands` reloads it.
         """
         if key.__class__ is int:  # fast path: PySyncObj reads each entry about a dozen times
             return self.entries[key]
@@ -488,7 +488,7 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Log that this node rejoined and must not vote this term; return the record number."""
+        """Record that this node rejoined and must not vote this term; return the WAL position."""
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
@@ -510,8 +510,8 @@ class Journal:
                 "restore the complete data directory, or start the node with --rejoin",
             )
         if term > self.vote.term:
-            # A crash kept the snapshot but lost the log record of its term. Restoring the term
-            # without a vote is safe, because a vote is sent only after it is durable.
+            # The snapshot's term is newer than the stored term, so a crash lost the term record. It
+            # is safe to restore the term with no vote, because votes are sent only after fsync.
             self._set_vote(Vote(term, None, spent=False, rejoined=self.vote.rejoined))
         self.reset(index, term)
 
@@ -561,7 +561,6 @@ class Journal:
 
     # -- commands that are not in memory
     def _forget_commands(self) -> None:
-        """Evict a batch of old commands from memory, if they are applied and durable."""
         entries = self.entries
         written = bisect_right(self._sequences, self.durable_sequence)
         end = min(min(self._old_index, self._applied()) + 1 - entries[0].log_index, written)
@@ -587,10 +586,11 @@ class Journal:
         return first
 
     def detach(self, index: int, sequence: int) -> bool:
-        """Make the log independent of the records below `sequence`, so that they can be deleted.
+        """Prepare for deleting the write-ahead log records that are numbered below `sequence`.
 
-        The log is trimmed to the snapshot at `index`, and later entries are rewritten if necessary.
-        Returns False, with no change, if they are too many or not in memory: take a newer snapshot.
+        Trim the log up to the snapshot at `index`, and rewrite the remaining entries if necessary.
+        Return False and change nothing if those entries are too many or are not in memory. The
+        caller must then take a newer snapshot.
         """
         at = index - self.first_index
         if self._sequences[at] >= sequence:
@@ -663,7 +663,7 @@ class QueuedSnapshot:
         writer.submit(lambda: self._create(store, index, term), lambda _: None)
 
     def _create(self, store: SnapshotStore, index: int, term: int) -> None:
-        # Assign the file on the writer thread, so that queued writes need not wait for the loop.
+        # Set `_file` on the writer thread, because the queued writes that follow use it at once.
         self._file = store.create(index, term, b"")
 
     def write(self, block: bytes) -> None:
@@ -689,7 +689,7 @@ class QueuedSnapshot:
 
 
 class NodeDisk:
-    """Disk operations for consensus. None blocks, except that a fast disk is fsynced inline."""
+    """Disk operations for consensus. Only the inline fsync on a fast disk blocks the caller."""
 
     def __init__(
         self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer

@@ -155,8 +155,8 @@ class SyncObjNode:
         self._poll_interval_s = timing.heartbeat_ms / 1000
         self.pressing = False
         """Whether SyncObj has an election to win or entries to commit in its next tick."""
-        self._commands = False  # whether proposed commands wait to be appended to the log
-        # Flags: a peer's next index has changed; PySyncObj may still have entries to send.
+        self._commands = False
+        # `_moved`: a peer's next index changed. `_sending`: PySyncObj may have entries to send.
         self._moved = self._sending = False
         self._send_until = self._poll_at = 0.0
         self._machine = self._build(name, on_entry)
@@ -233,8 +233,8 @@ class SyncObjNode:
         commands, self._commands = self._commands, False
         begun = library.monotonicTime() if commands else 0.0
         self.pressing = False
-        # Turn batching off to send new commands immediately. Otherwise leave batching on, which
-        # saves PySyncObj a second search for entries to send.
+        # PySyncObj sends new commands immediately only if batching is off. When there are no new
+        # commands, batching stays on, because PySyncObj then uses less CPU time.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
         # PySyncObj limits the time that it spends on appending commands. After a long tick, its
@@ -245,9 +245,9 @@ class SyncObjNode:
     def tick_if_needed(self, now: float) -> bool:
         """Run PySyncObj if it has work; return whether committed entries remain to be applied.
 
-        Work means new commands, votes, or entries to commit or apply. A leader also runs once per
-        heartbeat interval. After a peer's next index changes, a leader keeps running until
-        PySyncObj's send timer has fired.
+        PySyncObj has work if there are new commands, votes, or entries to commit or apply. On a
+        leader, it also runs once per heartbeat interval. When a follower's next index changes,
+        PySyncObj runs on every call until its send timer has fired.
         """
         leads = self.state == LEADER
         if leads and self._moved:
@@ -365,8 +365,8 @@ class SyncObjNode:
     def load(self, index: int, term: int, commit: int = 0) -> bool:
         """Tell PySyncObj that a snapshot up to (index, term) is loaded; return True on success.
 
-        The log must already be aligned with the snapshot. `commit` is the known commit index, and
-        matters only if it is higher than `index`.
+        The caller must first call `Journal.align` or `Journal.reset` for this snapshot. PySyncObj's
+        commit index becomes the higher of `index` and `commit`.
         """
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}

@@ -28,7 +28,7 @@ class AddressBook:
     """Chooses the address to dial for each peer; after a failed dial, it tries the next address."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before` has the peer addresses that were configured before this node last moved."""
+        """`before` holds the configured peer addresses from before this node's address changed."""
         self._before = before
         self._name = name
         self._settings = settings
@@ -45,7 +45,7 @@ class AddressBook:
         return self._chosen[peer]
 
     def failed(self, peer: str, address: str) -> None:
-        """After a failed dial, try the peer's next known address, unless it has already changed."""
+        """Switch to the peer's next known address if connecting to its current address failed."""
         if address and address == self.address(peer):
             candidates = self._candidates(peer)
             self._chosen[peer] = candidates[(candidates.index(address) + 1) % len(candidates)]
@@ -80,10 +80,10 @@ class AddressBook:
         return [*dict.fromkeys(filter(None, found))]
 
     def is_elsewhere(self) -> bool:
-        """Return whether the settings give new addresses to this node and at least half its peers.
+        """Return whether this node and at least half its peers are configured with new addresses.
 
-        In that case the old addresses must not be dialled: either the whole cluster has moved, or
-        these nodes are copies that must not contact the original cluster.
+        If so, either the whole cluster has moved, or these nodes are copies that must not contact
+        the original cluster. In both cases, the addresses stored in the log must not be dialled.
         """
         settings, recorded = self._settings, self.recorded
         if not settings.own or recorded.get(self._name) in (None, "", settings.own):

@@ -1,8 +1,8 @@
-"""Bootstrapping a cluster: the conditions under which a node with an empty disk may first vote.
+"""Decides when a node with an empty data directory may cast its first vote in a new cluster.
 
-The node must have reached every member, and no member may have data that a new cluster would
-discard. Each node stores all members' disk IDs before its first vote. A node may also vote if
-another member has already stored its disk ID, so that a bootstrap can resume after a crash.
+The node must have connected to every member, and no member may hold existing data. Before voting,
+the node stores the IDs of all members' data directories. To resume an interrupted bootstrap, a node
+may also vote if another member has already stored this node's ID.
 """
 
 from collections.abc import Collection, Mapping
@@ -77,7 +77,7 @@ class BootstrapCheck:
 
 
 def _data_of(hello: Hello, name: str) -> str | None:
-    """Describe the data that a peer would lose in a new bootstrap; None if it has no such data."""
+    """Describe a peer's existing cluster data, which prevents a bootstrap; None if it has none."""
     if hello.cluster_id:
         return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):

@@ -50,7 +50,7 @@ class Configurations:
         return self._was_recorded or bool(self.unapplied)
 
     def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:
-        """Track the member list in a new log entry; return whether the pending lists changed."""
+        """Track any configuration in a new log entry; return whether the unapplied ones changed."""
         before = self.unapplied
         self.unapplied = [each for each in before if each.log_index < entry.log_index]
         if members:

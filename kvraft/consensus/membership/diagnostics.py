@@ -61,7 +61,7 @@ class Diagnostics:
                 self._shared.runtime.event(str(problem), warning=True)
 
     def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
-        """Return the problems that keep this node out of its cluster, or would after a failover."""
+        """Return the problems that keep this node from participating, now or after a failover."""
         if facts.must_join:
             mine = self._hello()
             unknown = self._cluster_unknown(mine) if leader is None else []
@@ -73,7 +73,7 @@ class Diagnostics:
             )
             return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
         if leader is not None:
-            # A one-way connection is harmless until a node fails, but hard to diagnose then.
+            # Warn about one-way connections now, because they cause trouble only in a failover.
             return self._one_way(for_ms=self._shared.timing.rejoin_report_ms)
         found = self._one_way()
         if self.diskless_voters:

@@ -24,7 +24,7 @@ class DiskTable:
         self.replayed: Mapping[str, int] = {}
         """The members' disk IDs in the state machine; they may be outdated during log replay."""
         cluster_id, metadata = local.identity.cluster_id, local.identity.metadata
-        if metadata.members_index > self.stored.index:  # a crash lost the table's log record
+        if metadata.members_index > self.stored.index:  # a crash lost the newer WAL record
             disks = {name: disk_id for name, disk_id in metadata.members.items() if disk_id}
             shared.journal.set_members(Members(cluster_id, metadata.members_index, disks))
 
@@ -54,7 +54,7 @@ class DiskTable:
 
     @property
     def excludes_own_disk(self) -> bool:
-        """Whether the cluster has registered its members' disks, but not this node's disk."""
+        """Whether the cluster has registered disk IDs, but not this node's disk ID."""
         disks = self.stored.disks
         return bool(disks) and disks.get(self._shared.name) != self._local.identity.disk_id
 
@@ -64,7 +64,7 @@ class DiskTable:
         return {name: disks.get(name, 0) for name in (self._shared.name, *self._shared.peers)}
 
     def newest_id(self, disk_id: int) -> int:
-        """Return the new ID that a disk has announced in an ID rotation, or else its given ID."""
+        """Return the announced replacement for `disk_id`, or `disk_id` itself if there is none."""
         for known, following in self._local.identity.metadata.successors:
             if known == disk_id:
                 return following
@@ -76,10 +76,10 @@ class DiskTable:
         self._local.save_metadata(replace(metadata, members=disks, origin=origin))
 
     def on_add(self, entry: Entry, disks: Mapping[str, int]) -> None:
-        """Adopt a member's new disk ID as soon as its entry is in the log (Raft thesis 4.1).
+        """Use a member's new disk ID as soon as it is in the log, even uncommitted (thesis 4.1).
 
-        The entry may already be committed without this node knowing. The old disk may still be in
-        use, and from then on its votes and acks must not count toward a quorum.
+        The entry may already be committed without this node knowing. A process may still be running
+        on the member's old disk, and its votes and acks must no longer count toward a quorum.
         """
         if disks and entry.log_index > self.stored.index:
             self._unapplied = [*filter(self._is_ahead, self._unapplied), (entry, disks)]
@@ -105,7 +105,7 @@ class DiskTable:
         return True
 
     def note_next_id(self, peer: str, disk_id: int) -> None:
-        """Store the new disk ID that a member announced, to tell that member from its copies."""
+        """Store a member's new disk ID, which distinguishes the member from copies of its disk."""
         known, metadata = self.current.get(peer, 0), self._local.identity.metadata
         is_news = known not in (0, disk_id) and self.newest_id(known) != disk_id
         if is_news and self._shared.switches.know_successors:
@@ -119,10 +119,10 @@ class DiskTable:
         return in_log and entry.log_index > journal.members.index
 
     def finish_rotation(self, table: Members) -> None:
-        """Finish a disk ID rotation: switch to this disk's new ID once the cluster registers it.
+        """Switch to this node's new disk ID once the cluster has registered that ID.
 
-        All members' IDs are saved too, because their log entry may not have reached this node yet.
-        After a crash, the node needs those IDs to tell the real members from copies.
+        The other members' new IDs are saved too, because the log entry that contains them may not
+        have arrived yet. After a crash, the node needs them to reject copies of the members' disks.
         """
         old = self._local.identity.metadata
         if old.next_disk_id and table.disks.get(self._shared.name) == old.next_disk_id:

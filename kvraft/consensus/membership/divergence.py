@@ -6,10 +6,10 @@ from kvraft.consensus.interface import Committed, Hello, TermStart
 from kvraft.consensus.log.journal import JournalError, Members, first_difference
 from kvraft.consensus.shared import Shared
 
-# PySyncObj forgets its commit index at a restart. A leader with a diverged log, for example one
-# elected by old copies of two data directories, could then overwrite acknowledged entries. An
-# isolated node would also serve reads without those entries. So the commit index is saved to disk.
-# At startup the log is applied up to that index, and that part of the log is never overwritten.
+# kvraft saves the commit index to disk, because PySyncObj forgets it at a restart. At startup, the
+# log is applied up to that index, so even an isolated node serves all writes that it had applied.
+# That part of the log is never overwritten. This protects acknowledged writes from a leader with a
+# diverged log, such as a leader elected by nodes that run on old copies of their data directories.
 
 
 class CommittedHistory:
@@ -24,9 +24,9 @@ class CommittedHistory:
         self._keep_at = 0.0
 
     def _newer(self, kept: Committed | None) -> Committed | None:
-        """Return the newest entry known to be committed: `kept`, or the last disk ID change.
+        """Return the newer of two committed entries: `kept` and the last applied disk ID change.
 
-        `kept` comes from the commit index file, which is written with a delay and is not fsynced.
+        `kept` may be outdated, because the commit index file is written lazily and is not fsynced.
         """
         journal = self._shared.journal
         index = journal.members.index
@@ -36,7 +36,7 @@ class CommittedHistory:
         return Committed(index, term, self._shared.term)
 
     def check_log(self) -> None:
-        """Raise JournalError if the log lacks an entry that was committed on this disk."""
+        """Raise JournalError if the log ends before the commit index that this node has saved."""
         kept, journal = self._kept, self._shared.journal
         if kept is not None and kept.log_index > journal.last_index:
             raise JournalError(
@@ -87,7 +87,7 @@ class CommittedHistory:
         return True
 
     def can_compare(self, hello: Hello) -> bool:
-        """Return whether a peer's handshake is recent enough to compare committed entries."""
+        """Return whether a peer's handshake reports a commit index at least as high as ours."""
         theirs, mine = hello.committed, self.newest
         if not hello.members or mine is None:
             return True
@@ -115,8 +115,8 @@ class CommittedHistory:
     def is_old(self, hello: Hello, members: Members) -> bool:
         """Return whether this node may be running on an old copy of its data directory.
 
-        That is the case if the peer has a newer table of the members' disk IDs, and the two logs
-        diverged after this node last updated its own table.
+        This is suspected if the peer has applied a newer change to the members' disk IDs, and the
+        two logs diverge after the last such change that this node has applied.
         """
         parted = self._divergence_index(hello)
         return parted is not None and members.index < parted and hello.members_index > members.index
@@ -151,7 +151,7 @@ class CommittedHistory:
         return index >= shared.journal.first_index and shared.journal.term_at(index) != theirs.term
 
     def _learn(self, starts: Sequence[TermStart]) -> None:
-        """Copy from a peer where older terms began, if a snapshot install erased that data."""
+        """Copy the start indexes of old terms from a peer, if a snapshot install erased ours."""
         journal = self._shared.journal
         if journal.term_starts(journal.first_index):
             return

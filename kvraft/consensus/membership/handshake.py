@@ -31,14 +31,14 @@ class Handshake:
         self._rotation = rotation
         self._distrusted: dict[int, Problem] = {}  # reason to refuse a process, by its boot ID
         self._replacing: set[int] = set()
-        """Boot IDs of the processes whose snapshot would replace this node's committed entries."""
+        """Boot IDs of the peers that have offered a snapshot to replace this node's log."""
         self._outdated: dict[str, Problem] = {}  # members refused for running an old release
         self._reached_id = 0  # cluster ID of the first peer with data that this node connected to
 
     def is_of_cluster(self, hello: Hello) -> bool:
         """Return whether the sender of a handshake belongs to this node's cluster.
 
-        A node with an empty disk joins only a cluster that it has reached through its own settings.
+        A node with no data yet uses the cluster ID of the first peer with data that it dialled.
         """
         cluster_id = self._membership.local.identity.cluster_id or self._reached_id
         return hello.cluster_id == cluster_id != 0
@@ -81,7 +81,6 @@ class Handshake:
         return refusal
 
     def _view(self, hello: Hello, now: float = inf) -> View:
-        """Collect the state needed to check a handshake. `now` matters only for duplicate names."""
         shared, membership, link = self._shared, self._membership, self._links.peek(hello.name)
         history, table = membership.committed_history, membership.disks.stored
         listed = membership.configurations.listed.get(hello.name)
@@ -129,9 +128,9 @@ class Handshake:
         self._links.send(peer, Pong(self._shared.term, message.rival))
 
     def on_pong(self, peer: str, message: Pong) -> None:
-        """Handle the response to a ping, which shows that two live processes use one node name.
+        """Handle the response to a ping that was sent because a second process uses a peer's name.
 
-        If the second process runs on a copy of the member's disk, start a disk ID rotation.
+        Both processes are alive. If the second runs on a copy of the peer's disk, rotate disk IDs.
         """
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
@@ -143,7 +142,7 @@ class Handshake:
     def distrust(self, peer: str, acknowledged: int) -> None:
         """Refuse further connections from a follower that has lost entries it had acknowledged.
 
-        Only that process is refused: it may run on an old copy while the original disk is intact.
+        The ban covers only this process, which may be running on an old copy of an intact disk.
         """
         hello = self._links[peer].hello
         assert hello is not None, f"{peer} has responded, so its HELLO is known"
@@ -158,7 +157,7 @@ class Handshake:
     def may_replace(self, peer: str) -> bool:
         """Return whether this peer's snapshot may replace the entries committed on this node.
 
-        If the peer's handshake is too old to decide that, this node reconnects to get a new one.
+        If the commit index in the peer's handshake is too old to tell, reconnect to get a new one.
         """
         history, hello = self._membership.committed_history, self._links[peer].hello
         if hello is None:
@@ -184,14 +183,14 @@ class Handshake:
     def refused_by(self, peer: str, reason: Problem | None) -> None:
         """Record why a peer refused our connection; `reason` is None if the peer gave no reason.
 
-        A refusal that suspends this node stays in effect until the same peer accepts a connection.
+        If an earlier refusal has suspended this node, a `reason` of None does not clear it.
         """
         before = self._links[peer].refusal
         if reason is not None or (before is not None and before.code not in _DISPUTES):
             self._set_refusal(peer, reason)
 
     def accepted_by(self, peer: str) -> None:
-        """Clear a peer's refusal, because the peer accepted our dial or is no longer dialled."""
+        """Forget that a peer refused this node, after it accepts a connection or is dropped."""
         self._set_refusal(peer, None)
 
     def _set_refusal(self, peer: str, reason: Problem | None) -> None:

@@ -1,13 +1,13 @@
-"""Disk ID rotation: all members switch to new disk IDs when a copy of a member's disk is in use.
+"""Disk ID rotation: gives all members new disk IDs when a copy of a data directory is found in use.
 
-A copied disk presents the same ID as the original, and cannot be told apart from it. So each member
-generates a new random ID, stores it, announces it, and uses both IDs for the time being. The leader
-registers the new IDs of all reachable members in one log entry. After that entry, the copies have
-unknown disk IDs, even if all nodes restart.
+A disk ID identifies a data directory, so a copy has the same ID as the original. To exclude copies,
+each member generates, stores and announces a new random ID. The leader then registers the new IDs
+of all reachable members in one log entry. Until then, members use both IDs. Afterwards, no copy has
+a registered ID, even if all nodes restart.
 
-The same entry unregisters the disk of each unreachable member. Otherwise that member and its copy
-could each be part of a different majority. Whichever of the two processes first receives the entry
-generates a new ID and rejoins, and the other process is refused.
+An unreachable member cannot announce a new ID, so the same entry unregisters its disk. Otherwise
+that member and its copy could each vote in a different majority. The first of the two to receive
+the entry generates a new ID and rejoins, and the other is refused.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ NO_DISK: Final = 0
 
 
 class DiskIdRotation:
-    """Generates and announces a new ID for this node's disk. The leader proposes all new IDs."""
+    """Replaces the ID of this node's data directory. On the leader, also proposes the new IDs."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -65,7 +65,7 @@ class DiskIdRotation:
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
         """Record the new disk ID that a member announced, and start this node's own rotation."""
-        counts = self._membership.counts(peer)  # check before recording the peer's new disk ID
+        counts = self._membership.counts(peer)  # must be read before the disk ID changes
         self._links.note_next_disk(peer, message.disk_id)
         table = self._membership.disks
         if table.stored.disks.get(peer) == message.disk_id:
@@ -76,9 +76,9 @@ class DiskIdRotation:
             self.start()
 
     def table_changes(self, disks: Mapping[str, int], index: int) -> None:
-        """Generate a new disk ID to rejoin with, if the cluster has unregistered this node's disk.
+        """Generate a new disk ID if the cluster has unregistered this node's current disk ID.
 
-        This node missed a disk ID rotation, so a copy of its disk may have any of its earlier IDs.
+        The node must not rejoin with an old ID, because a copy of its disk may have the same ID.
         """
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
@@ -112,7 +112,7 @@ class DiskIdRotation:
             self._told_at = now
             self._announce()
         if not leading or now - self._proposed_at <= limit_s or membership.disks.is_changing:
-            return  # wait for pending disk changes, which a rejoining node must apply to vote
+            return  # do not overlap another disk ID change, which a rejoining node needs to vote
         disks = {shared.name: self._local.identity.next_disk_id}
         for peer in shared.peers:
             link = links[peer]

@@ -2,8 +2,7 @@
 
 A new node, or a node with a new disk, does not count toward a quorum at first. It asks the leader
 to register its disk, and becomes active once the registration is committed and its own log is
-durable. It does not vote in the current term, because it may already have voted with its previous
-disk.
+durable. It cannot vote until the next term, because it may already have voted with its old disk.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -46,7 +45,7 @@ class Membership:
         self.cluster = ClusterName(identity.cluster_name, directory.save_name)
         self.cluster_version = 0
         """The version of the log's command format in use. Every member must support it."""
-        # Order matters: `DiskTable` may restore disk IDs from an entry that is not in the log.
+        # Create `CommittedHistory` first: `DiskTable` may restore an index that is not in the log.
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
@@ -55,12 +54,12 @@ class Membership:
             shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
         self._greet_at, self._asked_at = float("inf"), float("-inf")
-        self._voter_from = 0  # sequence number of the log record that makes this node a voter
+        self._voter_from = 0  # this node may vote once the WAL is durable up to this record
         self._is_disputed = False
         self._ends_at = 0.0  # time at which to exit after detecting diverged logs
         self._suspects: dict[int, int] = {}
-        """The disk IDs of followers that lost acknowledged entries. Each maps to the ID of a
-        process whose log on that disk has since been verified, or to 0.
+        """The disk IDs of followers that lost acknowledged entries. Each value is the boot ID of
+        the follower process whose log has since passed verification, or 0 if none has.
         """
         for entry in shared.journal.entries:
             self._read_entry(entry)
@@ -105,7 +104,7 @@ class Membership:
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether the cluster starts from a backup that this node lacks, so it must not lead."""
+        """Whether the cluster is being restored from a backup that this node does not have."""
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
@@ -151,8 +150,8 @@ class Membership:
         if hello is None:
             return False
         if disks:
-            # A rejoining peer counts toward a quorum as soon as its disk is registered. That is
-            # safe, because the peer sends no votes or acks until it has finished rejoining.
+            # A rejoining peer is counted as soon as its new disk ID is registered. This is not too
+            # early, because the peer sends no votes or acks until it has finished rejoining.
             boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
             known = disks.get(peer, 0)
             return boot_id == hello.boot_id and (
@@ -165,15 +164,15 @@ class Membership:
         return self.local.identity.cluster_id in (0, hello.cluster_id)
 
     def _is_successor(self, hello: Hello, known: int) -> bool:
-        """Return whether a member's disk got a new ID in a log entry that this node still lacks.
+        """Return whether a member has a new disk ID from a log entry that this node has not seen.
 
-        That member's vote may be needed to elect the leader that will deliver the entry.
+        Such a member must count toward a quorum, or the cluster might be unable to elect a leader.
         """
         is_newer = hello.members_index > self.disks.stored.index
         return is_newer and family(hello.disk_id) == family(known) != 0
 
     def may_lead(self, peer: str) -> bool:
-        """Return whether to accept this peer as leader, even if our disk IDs are outdated."""
+        """Return whether this peer may be our leader, even if we do not know its disk ID yet."""
         if self.counts(peer) or self.local.identity.cluster_id == 0 or self._is_of_cluster(peer):
             return True
         self._ask_again(peer)
@@ -182,8 +181,7 @@ class Membership:
     def may_stand(self, peer: str) -> bool:
         """Return whether this node may vote for the peer (Raft thesis 4.1).
 
-        A candidate may have become a voter in entries that this node lacks, and still need our
-        vote.
+        The peer need not be a voter in this node's log, because that log may lack its promotion.
         """
         if self.counts(peer):
             return True
@@ -202,13 +200,13 @@ class Membership:
         return hello is not None and hello.cluster_id == self.local.identity.cluster_id
 
     def _ask_again(self, peer: str) -> None:
-        """Repeat the handshake with a peer that was still rejoining at its last handshake."""
+        """Reconnect to a peer that was rejoining, to learn whether it has finished."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
             self._shared.runtime.reset(peer, "it was still rejoining at its last handshake")
 
     def suspect(self, disk_id: int) -> None:
-        """Exclude this disk from quorums until its log is verified to be complete."""
+        """Exclude the follower with this disk ID from quorums until its log is verified."""
         self._suspects[disk_id] = 0
 
     def has_compared(self, peer: str) -> None:
@@ -218,7 +216,7 @@ class Membership:
             self._suspects[hello.disk_id] = hello.boot_id
 
     def is_behind(self, hello: Hello) -> bool:
-        """Return whether a peer's handshake still lists an earlier ID of this node's disk."""
+        """Return whether a peer's handshake shows that it has missed a change of our disk ID."""
         known = hello.members.get(self._shared.name, 0)
         return known not in (0, self.local.identity.disk_id) and known in self.local.disk_ids
 
@@ -249,13 +247,13 @@ class Membership:
         is_at_home = addresses.get(self._shared.name) == settings.own
         given = settings.given if is_at_home else metadata.given
         noted = replace(metadata, addresses=addresses, given=given)
-        # The index check skips old entries, which are applied again after a restart.
+        # Compare indexes, so that replaying old entries after a restart changes nothing.
         if is_recorded and noted != metadata and index >= self.disks.stored.index:
             self.local.save_metadata(noted)
         self._transition(Event.MEMBERS_APPLIED)
 
     def set_disputed(self, *, is_disputed: bool) -> None:
-        """Record whether a peer reports this process as a duplicate, or as having lost entries."""
+        """Record whether any peer claims that this node is a duplicate or has lost log entries."""
         if is_disputed != self._is_disputed:
             self._is_disputed = is_disputed
             self._transition(Event.DISPUTED if is_disputed else Event.CLEARED)
@@ -269,7 +267,7 @@ class Membership:
             self._shared.runtime.leave()
 
     def _contradicted(self, reason: str) -> None:
-        """Stop voting because the logs have diverged, and exit after the peer could notice."""
+        """Stop voting because the logs diverged. Exit after a delay, so the peer detects it too."""
         if not self._ends_at:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
@@ -317,7 +315,7 @@ class Membership:
         return None
 
     def _record_initial(self, initial: InitialMembers) -> None:
-        """Store the initial members before the first vote, so the node can vote after a crash."""
+        """Store the initial members before voting, so that bootstrap survives a crash."""
         identity = self.local.identity
         self.disks.set_initial(initial.disks, initial.origin)
         if identity.rejoining:
@@ -329,13 +327,12 @@ class Membership:
         )
 
     def _greet_again(self) -> None:
-        """Repeat the handshakes, so that partly connected peers learn the initial members."""
+        """Reconnect to all peers, because only a handshake can tell them the initial members."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "reconnecting to announce the initial members")
 
     def _finish_joining(self) -> None:
-        """Become an active member once this node's whole log is durable."""
         shared, journal = self._shared, self._shared.journal
         if not self._voter_from:
             is_spent = shared.switches.rejoin_burned_vote
@@ -355,6 +352,6 @@ class Membership:
             identity = self.local.identity
             disk_id = identity.next_disk_id or identity.disk_id
             join = Join(self._shared.term, disk_id, identity.command_version)
-            # Send the request only after the log's fsync. Otherwise a crash could make this node
-            # generate yet another disk ID after the leader has registered this one.
+            # Send the join request only after the log is fsynced. Otherwise, after a crash, this
+            # node could generate another disk ID although the leader has registered this one.
             self._links.send_durable(leader, join)

@@ -29,7 +29,7 @@ class ClusterName:
         self._is_agreed = False
 
     def agree(self, name: str) -> str | None:
-        """Adopt the cluster name from the log; return an error text if ours is different."""
+        """Adopt the cluster name from the log; return an error if `--cluster` conflicts with it."""
         if not name or self._is_agreed:
             return None
         if self.name not in ("", name):
@@ -42,10 +42,9 @@ class ClusterName:
         return None
 
     def lacking(self, hellos: Collection[Hello], version: int) -> list[Problem]:
-        """Return a warning if the cluster name is not in effect as some members lack `--cluster`.
+        """Return a warning if the cluster is still unnamed because some members lack `--cluster`.
 
-        There is no warning during an upgrade, while some member runs an older version than this
-        node.
+        The warning is suppressed while any member runs an older version than this node.
         """
         silent = [each.name for each in hellos if not each.cluster_name]
         old = [each.name for each in hellos if each.command_version < version]

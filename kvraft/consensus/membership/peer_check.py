@@ -23,7 +23,7 @@ class Challenge(Enum):
 class Effect(Flag):
     """Actions that the caller performs in addition to accepting or refusing the connection."""
 
-    RECORD_HELLO = auto()  # remember the handshake even if refused, for the bootstrap checks
+    RECORD_HELLO = auto()  # save the handshake for the bootstrap checks, even if it is refused
     RECORD_STRANGER = auto()  # an unknown cluster lists this node as a member
     DIAL_JOIN = auto()
     CHALLENGE_HOLDER = auto()
@@ -62,7 +62,7 @@ class View:
     history_differs: bool
     own_history_is_old: bool  # whether this node may run on an old copy of its data directory
     shows_history: bool  # whether the peer has proved that it has our newest committed entry
-    sends_snapshot: bool  # whether the peer sends a snapshot that replaces committed entries
+    sends_snapshot: bool  # whether the peer wants to replace our committed log with a snapshot
     distrust: Problem | None  # the reason to refuse a peer that lost acknowledged entries
 
     previous: Hello | None  # handshake of the process that we last connected to under this name
@@ -76,7 +76,7 @@ class View:
 def decide(view: View, hello: Hello) -> Decision:
     """Decide from a peer's handshake whether to accept the inbound or outbound connection."""
     ours, theirs = view.own.cluster_name, hello.cluster_name
-    # Check the cluster name first, and only if both nodes have one: a missing name is unknown.
+    # Compare the cluster names first. Skip the check if either node has no cluster name.
     if view.switches.cluster_names and ours and theirs and ours != theirs:
         code = Code.CLUSTER_NAME_MISMATCH
         return Decision(code.of(node=hello.name, cluster=theirs, peer_cluster=ours))
@@ -95,7 +95,7 @@ def decide(view: View, hello: Hello) -> Decision:
 
 
 def _check_member(view: View, hello: Hello) -> Decision:
-    """Refuse a non-member, unless this node may merely lack the entry that added the peer."""
+    """Refuse a peer that is not a member, unless our log may be too old to show its addition."""
     name, mine, effects = hello.name, view.own.name, NO_EFFECT
     if name == mine:
         return Decision(Code.OWN_NAME.of(node=mine))
@@ -166,7 +166,7 @@ def _check_cluster(own: Hello, hello: Hello) -> Problem | None:
 
 
 def check_disk(view: View, hello: Hello) -> Problem | None:
-    """Refuse a peer on an unregistered disk, unless it is rejoining or our records are outdated."""
+    """Refuse a peer with an unknown disk ID, unless it is rejoining or has newer member data."""
     if not view.switches.disk_identity or view.has_expected_disk or hello.rejoining:
         return None
     name, mine = hello.name, view.own.name
@@ -189,11 +189,11 @@ def _history_fault(view: View, hello: Hello) -> str:
     if not view.switches.compare_leader or not view.disks:
         return ""
     if view.own_history_is_old:
-        return ""  # this node may be the outdated copy, in which case it will stop itself
+        return ""  # our own data may be an old copy; if so, this node will stop itself
     if view.history_differs:
         return "has committed different entries"
-    # Trust the peer if another member has registered its disk. Otherwise a node that missed many
-    # terms could never accept this peer as leader.
+    # Trust the peer if another member lists the peer's disk ID as registered. Otherwise a node that
+    # was offline for many terms could never accept this peer as leader.
     is_vouched_for = any(
         other.is_disk(view.disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
         for peer, other in view.hellos.items()
@@ -216,7 +216,7 @@ def _check_holder(view: View, hello: Hello) -> Decision:
         return Decision(contested, Effect.CHALLENGE_HOLDER)
     if challenge is Challenge.PENDING:
         return Decision(contested)
-    # A process that is too old to support pings is assumed alive while it stays connected.
+    # Old releases do not support pings, so their process counts as alive while it is connected.
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
@@ -226,10 +226,10 @@ def _check_holder(view: View, hello: Hello) -> Decision:
 
 
 def _may_be_copy(view: View, hello: Hello) -> bool:
-    """Return whether the peer may be the copy that triggered the current disk ID rotation.
+    """Return whether the peer may be running on a copy of a member's data directory.
 
-    The real member is the process that was connected before, or a process with the new disk ID that
-    the member announced. Any other process may be a copy.
+    While disk IDs are being replaced, only two processes are trusted: the one that was connected
+    before, and one that presents the new disk ID that the member announced.
     """
     last = view.previous
     return last is None or (last.boot_id != hello.boot_id and not hello.is_disk(last.next_disk_id))

@@ -67,7 +67,7 @@ class PeerSet:
                 self._dial(peer)
 
     def _wanted(self) -> set[str]:
-        """Return the peers to dial. A rejoining node's log may be stale, so it uses `--peers`."""
+        """Return the peers to dial. While rejoining, dial only the members listed in `--peers`."""
         listed = self._listed()
         return listed & {*self._settings.peers} if self._local.identity.rejoining else listed
 
@@ -141,7 +141,7 @@ class PeerSet:
         return {**known, **self._confirmed(), shared.name: own}
 
     def _confirmed(self) -> dict[str, str]:
-        """Return the members' advertised addresses that a working connection has confirmed."""
+        """Return the advertised address of each member to which this node has a connection."""
         return {
             peer: hello.address
             for peer, hello in self._links.hellos().items()
@@ -207,7 +207,7 @@ class PeerSet:
             self._handshake.accepted_by(ANY_MEMBER)
 
     def _announce_moves(self) -> None:
-        """Tell all members of changed addresses, as the leader may not know a new address yet."""
+        """Send changed member addresses to all peers, because the leader may not know them yet."""
         for name, address in self._confirmed().items():
             if address != self._book.recorded.get(name):
                 for peer in self._shared.peers:

@@ -23,7 +23,7 @@ class Event(Enum):
     MEMBERS_APPLIED = auto()  # the node has applied a change to the members or their disk IDs
     JOINED = auto()  # the cluster has registered the node's new disk, and the log is durable
     DISPUTED = auto()
-    CLEARED = auto()  # no peer says any more that this process is a duplicate or lost entries
+    CLEARED = auto()  # all peers that had suspended this node have accepted it again
     CONTRADICTED = auto()
     REMOVED = auto()
 
@@ -80,7 +80,7 @@ PERMISSIONS: Final[Mapping[State, Permissions]] = {
 
 
 class Facts(NamedTuple):
-    """The conditions that determine the membership state, in order of precedence."""
+    """The flags from which a node's membership state is derived, in order of precedence."""
 
     is_removed: bool = False
     has_diverged: bool = False

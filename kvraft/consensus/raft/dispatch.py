@@ -143,8 +143,8 @@ class Dispatcher:
     def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
         """Start an election because the leader is transferring leadership to this node.
 
-        The request is ignored if the leader has not heard from this node recently. Such a request
-        was delayed in transit, and the leader has already abandoned the transfer.
+        Ignore the request if the leader has not heard from this node recently. In that case the
+        request was delayed in transit, and the leader has already abandoned the transfer.
         """
         if not self._follower_contact.is_heard(self._shared.runtime.now()):
             return
@@ -153,9 +153,9 @@ class Dispatcher:
 
     # -- to a leader
     def _answers(self, peer: str, message: m.Message, request_term: int) -> LeaderState | None:
-        """Return this leader's state, or None if the response is not for a request of this term.
+        """Return the leader state if a response belongs to the current term, or else None.
 
-        An ack from an older term proves nothing, because its entries may have been overwritten.
+        An ack from an older term is ignored, because its entries may have been overwritten since.
         """
         shared, term, leader = self._shared, self._shared.term, self._leadership.current
         if message.term > term:
@@ -184,9 +184,9 @@ class Dispatcher:
             leader.replication.snapshot_done(peer, message.index, counts=True)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
-        """Handle a follower's read index request, unless this leader's disk hangs.
+        """Handle a follower's read index request, or ignore it if this leader's disk is stalled.
 
-        Each read triggers heartbeats, which would keep followers from electing a healthy leader.
+        Serving the read would send heartbeats, which would stop followers from replacing this node.
         """
         leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:

@@ -146,8 +146,8 @@ class FollowerContact:
 
 
 _QUICK_CAMPAIGNS = 4
-"""Maximum number of elections retried in quick succession. On a slow network quick retries all
-fail, so each further election waits for a full election timeout.
+"""Maximum number of quick election retries. Further retries wait for a full election timeout,
+because quick retries can never succeed on a slow network.
 """
 
 
@@ -172,7 +172,7 @@ class Elections:
         self._asked_at = _NEVER
         self._forced_term = 0
         self._suspected_until: float | None = None  # deadline for reconnecting to the leader
-        self._fast = False  # whether the leader is known to be down, which skips the timeout
+        self._fast = False  # whether to campaign early, because the leader is known to be down
         self._fast_end = _NEVER
 
     # -- hearing a leader
@@ -231,7 +231,7 @@ class Elections:
         self._suspected_until = None
 
     def leader_unreachable(self, why: str) -> bool:
-        """Schedule an early election and return True, if the leader had disconnected before.
+        """Schedule an early election if reconnecting to the leader has failed; return True if so.
 
         Followers campaign one after another in name order, so that they do not split the vote.
         """
@@ -401,7 +401,6 @@ class Elections:
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
 
     def _vote(self, peer: str, message: VoteRequest) -> bool:
-        """Return whether PySyncObj grants the vote, or has already granted it to this peer."""
         syncobj, journal = self._shared.syncobj, self._shared.journal
         if message.term > self._shared.term:
             self.reason = f"{peer} started an election"
@@ -418,7 +417,7 @@ class Elections:
             self._votes.add(peer)
             self._count_votes()
             return
-        # A majority granted the pre-vote, so this refusal indicates a split vote: retry soon.
+        # This node won the pre-vote, so a refused vote suggests a split vote. Retry soon.
         self._refusals.add(peer)
         if self._quick_campaigns < _QUICK_CAMPAIGNS:
             self._deadline = min(self._deadline, shared.runtime.now() + self._split_delay())
@@ -445,7 +444,7 @@ class Elections:
     def _may_answer(self, peer: str, request: PreVoteRequest | VoteRequest) -> bool:
         membership = self._membership
         if membership.lacks_backup and request.last_index == FIRST_INDEX:
-            return False  # an empty candidate would discard the backup being restored
+            return False  # electing a candidate with no data would discard the restored backup
         return membership.permissions.may_vote and membership.may_stand(peer)
 
     def _is_up_to_date(self, index: int, term: int) -> bool:

@@ -20,14 +20,14 @@ from kvraft.problems import Code, Problem
 POLL_INTERVAL_S: Final = 0.25
 """Interval between checks of the followers' replication lag."""
 BEHIND_POLLS: Final = 8
-"""A follower is considered lagging if it lacks entries committed this many lag checks ago."""
+"""A follower counts as lagging once it is this many poll intervals behind the commit index."""
 NEAR_POLLS: Final = 2
-"""A lagging follower has caught up once it has the entries committed this many lag checks ago."""
+"""A lagging follower has caught up once it is within this many poll intervals of the leader."""
 WARNED_POLLS: Final = 4
-"""Number of lag checks before a lagging follower causes a warning. Most recover sooner."""
+"""Number of consecutive polls for which a follower must lag before a warning is reported."""
 ENTRY_BYTES: Final = 2 << 10
-"""Bytes added to each entry's size when the retained log is compared with its limit. This also
-bounds memory use, because each retained entry takes less than a tenth of this amount in memory.
+"""Overhead in bytes that each retained entry counts toward the log retention limit. An entry uses
+less than a tenth of this amount in memory, so the limit also bounds memory use.
 """
 
 
@@ -35,7 +35,7 @@ class Position(NamedTuple):
     """A follower's replication progress."""
 
     log_index: int
-    """Index up to which the follower's log matches ours, or will after its snapshot install."""
+    """The follower's match index, or the index of the snapshot that it is receiving."""
     snapshot_bytes: int = 0
     """Size of the snapshot being sent to the follower; 0 if there is none."""
     received_bytes: int = 0
@@ -116,7 +116,7 @@ class LaggingFollowers:
         return index
 
     def lacking(self) -> dict[str, int]:
-        """Return the lag in bytes of each lagging follower that can catch up from the log."""
+        """Return the lag in bytes of each lagging follower that does not need a new snapshot."""
         behind = [peer for peer, follower in self._followers.items() if follower.behind_polls]
         first = self._shared.journal.first_index
         positions = {peer: self._position(peer) for peer in behind}
@@ -159,7 +159,7 @@ class LogRetention:
     """Trims the log after snapshots; a leader retains the entries that lagging followers need."""
 
     def __init__(self, shared: Shared, lagging: Callable[[], LaggingFollowers | None]) -> None:
-        """The callback `lagging` returns None unless this node is the leader."""
+        """`lagging` returns the leader's tracker of lagging followers, or None on a follower."""
         self._shared = shared
         self._lagging = lagging
         self._untrimmed = 0  # index of the last snapshot if its log trim is postponed, else 0

@@ -50,7 +50,7 @@ class Reads:
         self._leadership = leadership
         self._queued: list[_Waiting] = []
         self._attempt: _Attempt | None = None  # the batch of reads that awaits its read index
-        self._applying: list[_Attempt] = []  # batches that wait for their index to be applied
+        self._applying: list[_Attempt] = []  # confirmed reads whose read index is not applied yet
         self.waiting = False
         """Whether any read barrier may be pending. If not, the engine skips polling for reads."""
         self._nonce = first_nonce
@@ -143,13 +143,11 @@ class Reads:
         self._attempt = _Attempt(barriers, now, nonce=self._nonce, leader=leader)
 
     def _repeat_if_overdue(self, attempt: _Attempt, now: float) -> None:
-        """Repeat a read index request if the leader has not responded in time."""
         limit = self._shared.timing.election_min_ms / 1000
         if attempt.nonce and now - attempt.asked_at > limit and self._shared.switches.ask_again:
             self.restart()
 
     def _expire(self, now: float) -> None:
-        """Fail the read barriers that have waited for longer than an election timeout."""
         horizon = now - self._shared.timing.election_max_ms / 1000
         groups = [self._queued, *(attempt.barriers for attempt in self._applying)]
         if self._attempt is not None:

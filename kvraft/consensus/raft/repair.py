@@ -27,13 +27,13 @@ class Repair:
         self._shared = shared
         self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
         self.snapshot: SnapshotFile | None = None
-        """A damaged snapshot, which must be replaced if it is still the newest snapshot."""
+        """The snapshot that was found damaged. It needs no repair once a newer snapshot exists."""
         self._log_below = 0  # the log is damaged somewhere below this record number; 0 if intact
-        self._drop_at: int | None = None  # record to fsync before deleting damaged segments
+        self._drop_at: int | None = None  # delete damaged segments once this record is durable
         self._asked = False  # whether a requested snapshot is still in progress
         self._scrubbing = False  # whether a background checksum check is in progress
         self._pause_until = -inf
-        self._found: dict[Part, str] = {}  # damage found since all files last checked clean
+        self._found: dict[Part, str] = {}  # damage found since the last pass without errors
         self._is_new_pass = False  # whether verification must restart from the first file
 
     def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
@@ -98,7 +98,7 @@ class Repair:
                 shared.runtime.event(REPAIRED)
 
     def take_snapshot(self) -> None:
-        """Take a snapshot, unless one is in progress, repairs are paused, or a newer one exists."""
+        """Take a snapshot, unless one is running, repairs are paused, or it would be outdated."""
         shared, current = self._shared, self._shared.disk.current
         is_behind = current is not None and shared.syncobj.applied < current.index
         if not (self._asked or is_behind) and shared.runtime.now() >= self._pause_until:
@@ -109,7 +109,6 @@ class Repair:
         self._asked = False
 
     def _replace_log(self, index: int) -> None:
-        """Delete the damaged log segments, once a snapshot has made them unnecessary."""
         shared, journal = self._shared, self._shared.journal
         if self._drop_at is not None:
             if journal.durable_sequence >= self._drop_at:

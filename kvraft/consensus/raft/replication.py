@@ -79,7 +79,7 @@ class Proposals:
         """Fail every pending proposal, because this node has lost leadership."""
         if not self._shared.switches.single_callback:
             return
-        # PySyncObj discards its queued commands before it can lead again, so none is appended.
+        # Queued proposals can never be appended: PySyncObj drops them before it leads again.
         for _, done in (*self._held, *self._queued):
             done(Failure.NOT_LEADER)
         for done in self._appended.values():
@@ -199,14 +199,14 @@ class AppendReceiver:
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 
     def announce(self) -> None:
-        """Acknowledge the log once this node has joined, so that its copy counts for commits."""
+        """Send the leader an ack after joining, so that this node's log counts toward commits."""
         term, end = self._matched
         if term == self._shared.term and self._leader:
             ack = AppendAck(term, term, 0, True, end)
             self._links.send_durable(self._leader, ack)
 
     def _pass_unchanged(self, peer: str, message: Append) -> None:
-        """Pass an append to PySyncObj unchecked. Only tests that disable the check use this."""
+        """Pass an append to PySyncObj without the truncation safety check. Used only in tests."""
         journal = self._shared.journal
         base = message.previous_index
         end = base + len(message.entries)
@@ -264,11 +264,11 @@ class Follower:
     """Sequence number of the unanswered probe, 0 if there is none."""
     probe_sent_at: float = 0.0
     probe_must_match: bool = False
-    """Whether the probe's previous entry is one that the follower has already acknowledged. If the
-    follower rejects such a probe, its disk has lost data.
+    """Whether the follower has already acknowledged the entry that precedes the probe. If so, a
+    rejection of the probe means that the follower has lost data.
     """
     probe_empty: bool = False
-    """Whether to probe without entries, because the entries already sent may only be delayed."""
+    """Whether to send probes without entries, because earlier appends may still be in transit."""
     stale_upto: int = 0
     """Rejections of appends up to this sequence number are ignored, as they predate a retry."""
     in_flight: deque[tuple[int, float]] = field(default_factory=deque)
@@ -313,7 +313,7 @@ class Replication:
     def reconfigure(self) -> None:
         """Replicate only to the members of the newest configuration.
 
-        A voter thus never receives the entry that removes it, and never has to lead as a non-voter.
+        A removed voter never receives its own removal entry, so no leader is ever a non-voter.
         """
         shared = self._shared
         for peer in [each for each in self.followers if each not in shared.peers]:
@@ -325,7 +325,7 @@ class Replication:
             self.restart(peer)
 
     def restart(self, peer: str) -> None:
-        """Probe a follower again after a connection change, which may have lost appends or acks."""
+        """Probe a follower again, because a reconnect may have lost appends or acks."""
         follower = self.followers.get(peer)
         if follower is None:
             return
@@ -340,7 +340,7 @@ class Replication:
     def stop_snapshot(self, peer: str) -> None:
         """Stop sending a snapshot. If it was fully sent, the next probe checks whether it arrived.
 
-        A follower that is low on memory restarts to load a snapshot, and must not be sent it again.
+        The check avoids resending the snapshot to a follower that restarted in order to load it.
         """
         out = self._sender.sending(peer)
         if out is not None and out.is_sent:
@@ -394,7 +394,7 @@ class Replication:
                 entries = shared.journal.with_commands(entries)
             except StorageError as error:
                 self._pause(peer, Pause.SNAPSHOT)
-                # An older snapshot is useless, because the log after it is damaged.
+                # The log is damaged, so the snapshot must be new enough to cover the damage.
                 self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
         now = shared.runtime.now()
@@ -483,8 +483,7 @@ class Replication:
     def note_position(self, peer: str, index: int, *, counts: bool) -> None:
         """Record that the peer's log matches the leader's log up to `index`.
 
-        `counts` is True if the peer is an active member, whose copy counts toward the commit
-        quorum.
+        `counts` is False for a rejoining peer, which does not count toward the commit quorum.
         """
         follower = self.followers[peer]
         follower.resume_at = max(follower.resume_at, index + 1)
@@ -509,13 +508,13 @@ class Replication:
     def _probe_from(
         self, peer: str, follower: Follower, index: int, *, empty: bool = False
     ) -> None:
-        """Probe the follower's log again from `index`, but never from below its match index.
+        """Probe the follower's log again from `index`, but always above its match index.
 
-        With `empty`, the probe carries no entries, because those sent before may still arrive.
+        Set `empty` to probe without entries, when earlier appends may still be in transit.
         """
         index = max(min(index, self._shared.journal.last_index + 1), follower.match + 1)
         follower.resume_at = index
-        # on a mere retry, earlier probes stay valid
+        # Ignore rejections of earlier appends, unless this call only repeats a probe.
         if follower.state is State.REPLICATE or not empty:
             follower.stale_upto = self._shared.last_append
         follower.state = State.PROBE
@@ -527,7 +526,6 @@ class Replication:
 
     # -- pausing
     def _pause(self, peer: str, why: Pause) -> None:
-        """Pause sending to a follower, by telling PySyncObj that the follower is disconnected."""
         self.followers[peer].paused = why
         self._shared.syncobj.disconnected(peer)
 
@@ -581,7 +579,7 @@ class Replication:
         return commits
 
     def send_commit(self, least: int) -> None:
-        """Send the commit index to each follower that was last sent one below `least`."""
+        """Send the commit index to each follower whose last sent commit index is below `least`."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
             if follower.commit_sent < least and not self._shared.disk_stalled:
@@ -639,10 +637,9 @@ class CommitNotices:
             self._shared.runtime.wake_in(pause_s)
 
     def send(self, now: float) -> None:
-        """Send the commit index to the followers that lack it.
+        """Send the commit index to the followers that have not been sent it yet.
 
-        Under steady writes, appends carry the index, so only followers that fall behind get a
-        message.
+        Under steady writes this is rarely needed, because each append carries the commit index.
         """
         commit = self._shared.syncobj.commit
         if now >= self._notify_at:

@@ -247,8 +247,8 @@ class SnapshotReceiver:
         if incoming is None or incoming.stage is _Stage.COMMITTING:
             return False
         if self._is_known(incoming.index, incoming.snapshot_term):
-            # This node's log has caught up, so discard the received snapshot. Installing it could
-            # replace a newer snapshot on disk.
+            # The log has caught up with the incoming snapshot, so discard the snapshot. Installing
+            # it could overwrite a newer snapshot on disk.
             if incoming.stage is _Stage.RECEIVING:
                 incoming.sink.abort()
             self._finish(incoming)
@@ -288,7 +288,7 @@ class SnapshotReceiver:
         return self.incoming
 
     def _acknowledge(self, incoming: _Incoming) -> None:
-        """Acknowledge received chunks, unless disk writes lag. That delay throttles the leader."""
+        """Acknowledge received chunks. If the disk is behind, delay the ack to slow the leader."""
         flow = self._shared.flow
         room = flow.snapshot_window * flow.snapshot_chunk_bytes
         if incoming.owes_ack and incoming.sink.backlog_bytes() <= room:
@@ -312,7 +312,7 @@ class SnapshotReceiver:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
             shared.fatal(f"this node became leader while still installing snapshot {index}")
-        # The log lacks the snapshot's last entry, so it has no later committed entries to keep.
+        # Discard the whole log: it lacks the snapshot's last entry, so nothing later is committed.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):
             shared.fatal(f"PySyncObj failed to load the snapshot at log index {index}")
@@ -339,7 +339,6 @@ class SnapshotReceiver:
         self._installed(incoming.peer, incoming.term, incoming.index)
 
     def _installed(self, peer: str, term: int, index: int) -> None:
-        """Tell the leader that the snapshot is installed, after the log's next fsync."""
         shared = self._shared
         if not self._membership.permissions.may_vote:
             self._links.send_durable(peer, Progress(shared.term, term, 0, True, index))
@@ -380,7 +379,7 @@ class OwnSnapshot:
         is_older = current is not None and current.index > self.index
         if is_older or receiver.index >= self.index or receiver.disk_busy:
             self.sink.abort()
-            self.receiver.when_done(done)  # report later, as an immediate retry would fail too
+            self.receiver.when_done(done)  # wait, because an immediate retry would also fail
             return
         self.receiver.disk_busy = True
         self.sink.commit(lambda: self._committed(done))

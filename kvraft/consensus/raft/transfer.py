@@ -59,7 +59,7 @@ class Transfer:
         self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:
-        """Return whether a peer responded recently, as a dead target would stall writes."""
+        """Return whether a peer responded recently. A transfer to a dead peer stalls writes."""
         age = leader.contact.age(peer, now)
         limit = self._shared.timing.transfer_contact_ms / 1000
         return self._links[peer].outbound and age is not None and age <= limit
@@ -88,7 +88,7 @@ class Transfer:
             last = shared.journal.last_index
             # The follower is None if the transfer's target was removed from the cluster.
             follower = leader.replication.followers.get(transfer.to)
-            # Let pending proposals finish first, unless they wait for this node's hanging disk.
+            # Wait for pending proposals, but not indefinitely, as the disk may be stalled.
             half = shared.timing.election_max_ms / 2000
             answered = shared.syncobj.applied == last or now > transfer.deadline - half
             if follower is not None and follower.match == last and answered:

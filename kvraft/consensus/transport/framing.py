@@ -30,9 +30,9 @@ from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor
 # A handshake starts with a fixed header: magic, version u16, kind u8, body length u16, crc32 u32.
-# The header never changes, and older peers get refusals as plain text, so every release can read
-# why it was refused. New releases append fields to the body, and older releases skip those fields.
-# The version number changes only when appending fields is not enough.
+# The header never changes, and refusals are sent to older peers as plain text, so a node of any
+# release can read a refusal. New releases append fields to the body, and older releases skip them.
+# The version number changes only for a format change that cannot be made by appending fields.
 
 
 HELLO_VERSION = 1
@@ -52,7 +52,7 @@ _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4,
 _CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
-"""Handshake size limit of releases before 0.3. It applies until a cluster's members change."""
+"""Handshake size limit before release 0.3; still used until the first membership change."""
 MAX_ADDRESS_BYTES = 255
 MAX_NAME_BYTES = 64
 MAX_ENDPOINT_BYTES = 400
@@ -223,7 +223,6 @@ def _hello(body: bytes) -> Hello:
 
 
 def _with_added(hello: Hello, data: bytes) -> Hello:
-    """Decode the handshake fields added after release 0.1, and skip unknown newer fields."""
     members: dict[str, int] = {}
     try:
         mebibytes, *committed, count, starts = _ADDED.unpack_from(data)
@@ -343,7 +342,7 @@ class LinkSender:
         return True
 
     def take_writable(self) -> bool:
-        """Return True, only once, when the queue has room for the bulk message it last rejected."""
+        """Return True the first time that a previously rejected bulk message would fit again."""
         lane, cost = self._bulk, self._refused_cost
         if not cost or (lane.queue and lane.buffered + cost > lane.limit):
             return False
@@ -518,7 +517,7 @@ class EventLimiter:
         self._said: dict[str, tuple[float, int]] = {}
 
     def say(self, subject: str, text: str, *, warning: bool = False) -> None:
-        """Log a rate-limited line. Subjects are kept forever, so must not be untrusted input."""
+        """Log a line, rate-limited per `subject`. Subjects are never freed, so use a fixed set."""
         now = self._now()
         last, left_out = self._said.get(subject, (-self._repeat_s, 0))
         if now - last < self._repeat_s:

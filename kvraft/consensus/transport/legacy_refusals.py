@@ -1,4 +1,4 @@
-"""The refusals that nodes of 0.1 to 0.3 recognise by their text. Never change these texts."""
+"""Handshake error messages that releases 0.1 to 0.3 match by their text. Never change them."""
 # ruff: noqa: ISC004 - each tuple is a text and its pattern
 
 import re
@@ -28,18 +28,18 @@ _FROZEN: Final = {
         "(?P<node>.*?) is no member of this cluster.*",
     ),
 }
-"""For each code: the text that such a node expects, and the pattern of the text that it sends."""
+"""Maps each error code to the message sent to old releases, and a regex that parses theirs."""
 
 
 def legacy_text(refusal: Problem) -> str:
-    """Return the text of a refusal for a node that reads no codes."""
+    """Format a handshake error for a peer whose release is too old to support error codes."""
     if refusal.code in _FROZEN:
         return _FROZEN[refusal.code][0].format_map(refusal.fields)
     return str(refusal)
 
 
 def read_refusal(text: str) -> Problem:
-    """Read a refusal from a node of any version."""
+    """Parse the error with which a peer of any release has refused a handshake."""
     refusal = Problem.decode(text)
     if SEPARATOR not in text:
         for code, (_, pattern) in _FROZEN.items():

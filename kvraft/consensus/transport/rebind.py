@@ -25,7 +25,7 @@ class ListenerRebinder:
         misses_peers: Callable[[], bool],
         events: EventLimiter,
     ) -> None:
-        """Start watching the listener's host name. It is resolved only while peers are missing."""
+        """Start polling DNS for the listener's host name whenever a peer is disconnected."""
         self._at = at
         self._listener = listener
         self._misses_peers = misses_peers

@@ -280,7 +280,7 @@ class OutboundConnection(asyncio.Protocol):
             self._transport.abort()
 
     def drop(self) -> None:
-        """Close the connection and notify consensus at once. Consensus must not call this."""
+        """Close the connection and notify consensus at once. Never call this from consensus."""
         self.abort("dropped")
         if self._up:
             self._up = False
@@ -469,7 +469,7 @@ class Acceptor:
 
     def _admit(self, sock: socket.socket) -> None:
         if len(self._strangers) >= self._plane.flow.handshakes:
-            # Close the oldest pending connection, as a real peer sends its handshake at once.
+            # Too many handshakes are pending. Drop the oldest, as a real peer is never that slow.
             oldest = next(iter(self._strangers))
             oldest.cancel()
             del self._strangers[oldest]
@@ -490,7 +490,6 @@ class Acceptor:
         task.add_done_callback(settle)
 
     async def _greet(self, sock: socket.socket, connection: InboundConnection) -> None:
-        """Run the TLS handshake and kvraft's own handshake on a new connection, with a timeout."""
         contexts = self._plane.tls
         try:
             async with asyncio.timeout(self._plane.timing.handshake_ms / 1_000):
@@ -548,7 +547,7 @@ class Dialer:
         self._task = asyncio.create_task(self._run(), name=f"dial {peer}")
 
     def dial_now(self) -> None:
-        """Skip the current delay before reconnecting, or the next delay if still connected."""
+        """Make the next reconnection attempt start without the usual delay."""
         self._urgent.set()
 
     def move(self, address: Address) -> None:
@@ -591,7 +590,7 @@ class Dialer:
                 # Shield the future from cancellation, because `close` waits for it too.
                 await asyncio.shield(connection.lost)
                 lived_ms = (now() - up_at) * 1_000
-                # Redial immediately after a long-lived connection, but not if connections flap.
+                # Reconnect at once if the connection was stable. Pause if it was short-lived.
                 pause_ms = 0 if lived_ms > timing.refused_redial_ms else timing.redial_ms
             else:
                 self._failed(failure)
@@ -616,7 +615,6 @@ class Dialer:
         return connection.handshake.result()  # None if the handshake succeeded just at the timeout
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:
-        """Connect to the first address that accepts the connection."""
         contexts = None if self._address in self._without_tls else self._plane.tls
         tls = None if contexts is None else contexts.client
         for address in addresses:
@@ -680,7 +678,7 @@ class PeerTransport:
         tls: TlsContexts | None = None,
         tls_optional: bool = False,
     ) -> None:
-        """Open no sockets yet. With `tls_optional`, peers without TLS are accepted too."""
+        """Create the transport without opening sockets. `tls_optional` allows plaintext peers."""
         self._listen_on = listen_on
         self._addresses: dict[str, Address] = {}
         self._event = event
@@ -690,7 +688,7 @@ class PeerTransport:
         self._tls_optional = tls_optional
         self._outbox = Outbox()
         self.corked = self._outbox.corked
-        """Runs a function, then sends the messages it queued. Consensus must not call this."""
+        """Runs a function, then flushes the messages it queued. Never call this from consensus."""
         self._plane: Plane | None = None
         self._acceptor: Acceptor | None = None
         self._dialers: dict[str, Dialer] = {}
@@ -789,10 +787,10 @@ class PeerTransport:
             inbound.abort()
 
     def _boot_seen(self, peer: str, boot_id: int) -> None:
-        """Close the leftover connections of a peer that has restarted, as its new boot ID shows.
+        """Close the old connections of a peer whose handshake has a new boot ID after a restart.
 
-        Boot IDs are random, so a delayed handshake of a dead process also looks like a restart.
-        That is harmless, because its connection soon closes and the live process is dialled again.
+        A delayed handshake from a dead process is also mistaken for a restart. This is harmless:
+        the dead process's connection soon closes, and this node reconnects to the live process.
         """
         outbound = self._dialers[peer].connection if peer in self._dialers else None
         if outbound and outbound.up and outbound.ack and outbound.ack.boot_id != boot_id:
