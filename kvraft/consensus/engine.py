@@ -49,8 +49,8 @@ from kvraft.storage.wal import WriteAheadLog
 
 
 APPLY_PAUSE_S: Final = 0.001
-"""Delay before a follower applies committed entries. The delay leaves the CPU to the leader, which
-may run on the same machine and has yet to respond to the client.
+"""Delay before a follower applies committed entries. If the leader runs on the same machine, the
+delay lets the leader use the CPU first to respond to the client.
 """
 
 
@@ -391,7 +391,7 @@ class RaftEngine:
             self._watch_membership(now)
         if now >= self._timers_at:
             self._timers_at = now + shared.timing.tick_ms / 2000
-            self._writing = False  # a slow disk must not delay applying entries any longer
+            self._writing = False  # stop waiting for a slow log write before applying entries
             self._watch_time(now)
         leader = self._leadership.current
         if self._rotation.pending:

@@ -191,8 +191,8 @@ class SnapshotSink(Protocol):
     def commit(self, done: Callable[[], None]) -> None:
         """Fsync the snapshot, make it the current snapshot, trim the log, then call `done`.
 
-        If a newer snapshot exists or is being installed, this snapshot is discarded, and `done` is
-        still called. `ConsensusStatus.snapshot_index` tells which snapshot is current.
+        If a newer snapshot exists or is being installed, this one is discarded instead. `done` is
+        called in both cases, and can check `ConsensusStatus.snapshot_index` to tell them apart.
         """
 
     def abort(self) -> None:
@@ -410,7 +410,7 @@ class Consensus(LinkListener, Protocol):
         """Return the peer address to record in the log for each member; "" if it is unknown."""
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """Return the latest handshake message of this node and of each member it has reached."""
+        """Return the latest handshake message of each known member, including this node."""
 
     def quorum_reachable(self) -> bool:
         """Return False if requests must currently fail with NO_QUORUM.

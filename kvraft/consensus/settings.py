@@ -50,7 +50,7 @@ class Timing:
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
-    """If a newly bootstrapped node sees no leader for this long, it repeats its handshakes."""
+    """Time without a leader after which a newly bootstrapped node reconnects to its peers."""
     rotation_ms: int = 10_000
     """Time limit for replacing all members' disk IDs, which normally takes milliseconds. During the
     replacement, a node refuses newly started peers with old IDs, because they may be copies. The

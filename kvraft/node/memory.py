@@ -52,7 +52,8 @@ def return_what_is_free() -> None:
 def return_gaps() -> None:
     """Return free pages in the middle of the heap to the OS, which malloc never does by itself.
 
-    This blocks the node for 3 to 11 ms with 100,000 keys, and for 36 ms with 300 MiB of free pages.
+    In measurements, the call blocked for 3 to 11 ms in a store with 100,000 keys. It blocked for 36
+    ms when it had to return 300 MiB.
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)

@@ -443,7 +443,7 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     )
     with suppress(OSError):
         owner = data_dir.stat().st_uid
-        if owner not in (0, user):  # chown would lock out the owner, probably a service account
+        if owner not in (0, user):  # changing the owner could lock out a service account
             return f"{advice}; or run the node as user {owner}, who owns it now"
     return advice
 

@@ -31,10 +31,10 @@ OVERHEAD_BYTES = 64
 
 # -- Admission control, based on the expected wait
 #
-# A command that waits for seconds misses its deadline but still costs work. The leader therefore
-# rejects a new command if the queue would take longer than `queue_wait_ms` to drain at the recent
-# rate (Little's law). A short burst is not congestion (Nichols and Jacobson 2012, "Controlling
-# Queue Delay"): if the queue was empty recently, up to `queue_burst` commands may wait.
+# Commands that wait in the queue for seconds time out anyway, so processing them wastes work. The
+# leader therefore rejects a new command if the queue would take longer than `queue_wait_ms` to
+# drain at the recent rate (Little's law). Short bursts are exempt: if the queue was empty recently,
+# up to `queue_burst` commands may wait (Nichols and Jacobson 2012, "Controlling Queue Delay").
 
 
 PACE_DECAY = 0.875
@@ -136,7 +136,7 @@ class InFlightEntry(NamedTuple):
 
 @value
 class AppliedBatch:
-    """The result of applying a log entry: each command's result and the revision after it."""
+    """The results of a log entry's commands, and the store's revision after each command."""
 
     results: Sequence[Result]
     revisions: Sequence[int]

@@ -122,7 +122,10 @@ class Throttle:
         return rate if rate < intake else inf
 
     def admit(self, size: int, deadline: float, done: Done) -> Done | None:
-        """Throttle a write: return a callback that delays its response, or None to reject it."""
+        """Throttle a write by wrapping `done` in a callback that delays the response.
+
+        If too many writes are already delayed, fail the write with OVERLOAD and return None.
+        """
         if self._rate is None:
             self._written += size
             return done

@@ -136,7 +136,10 @@ class PendingReleases:
         self._deadlines: Deadlines[_PendingRelease] = Deadlines()
 
     def add(self, waiter: Waiter, now: float) -> None:
-        """Schedule the release of an abandoned lock request, and of any lease created for it."""
+        """Schedule releasing a lock request whose client is gone.
+
+        If a lease was created just for this request, the release also revokes that lease.
+        """
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
         give_up_at = now + self._machine().limits.attach_ms / 1000
@@ -305,7 +308,7 @@ class LockHub:
     # -- called by the streams
 
     def on_closed(self, waiter: Waiter) -> None:
-        """Stop tracking a closed stream, but only once the result of its lock request is known."""
+        """Stop tracking a closed stream, unless its Acquire command is still pending."""
         is_over = waiter.is_finished or waiter.ended is not None
         if waiter.is_answered and (is_over or self._machine().index >= waiter.index):
             self._forget(waiter)
@@ -362,7 +365,7 @@ class LockHub:
             self._pending.add(waiter, self._alarm.now())
 
     def _is_abandoned(self, waiter: Waiter) -> bool:
-        """Return whether a closed stream's lock request is still active but has no client."""
+        """Return whether a closed stream has left an active lock request without a client."""
         if waiter.is_finished or waiter.ended is not None:
             return False
         if waiter.standing is None:

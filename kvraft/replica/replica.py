@@ -408,7 +408,7 @@ class Replica:
     # -- called by the driver
 
     def tell_peers(self, memory_limit: int) -> None:
-        """Send this node's limits and warnings to its peers, and recompute the shared limits."""
+        """Send this node's limits and warnings to its peers, and update the cluster's limits."""
         state_limit = self._request_limits.state_bytes
         report = Report(memory_limit, state_limit, self.quorum_reachable(), self.problems())
         self.reports.tell(report, self.now())

@@ -182,7 +182,7 @@ class Traits(NamedTuple):
     """How the leader admits, orders and batches one type of command."""
 
     call: str = ""
-    """The command's protobuf field name in a pipeline call; empty if it cannot be pipelined."""
+    """The command's protobuf field name in the pipeline RPC; empty if not supported there."""
     passes: bool = False
     """Whether an overloaded leader still accepts the command, as it does keepalives and releases.
     Releases still wait in the queue, because an earlier command may need the lock or lease.

@@ -242,7 +242,7 @@ class Message(NamedTuple):
     revision: int
     """Revision up to which all events have been sent."""
     is_mark: bool
-    """Whether the message needs a header: true for the first message and progress notifications."""
+    """Whether this is the watch's first message or a progress notification; both need a header."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -542,7 +542,7 @@ class Journal:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
             self._recent = len(self._sizes)
-        # If a repair has rewritten entries, keep the old records until the new ones are durable.
+        # A repair may have rewritten the log. Keep all old records until the new ones are durable.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
     def bytes_behind(self, index: int) -> int:

@@ -30,12 +30,12 @@ class DiskTable:
 
     @property
     def stored(self) -> Members:
-        """The newest table of the members' disk IDs that this node has ever applied."""
+        """The members' disk IDs as stored on disk, as of the last change that was applied."""
         return self._shared.journal.members
 
     @property
     def initial(self) -> Mapping[str, int]:
-        """The members' disk IDs recorded at bootstrap, used until the log provides them."""
+        """The members' disk IDs recorded at bootstrap, used until the log has such IDs."""
         return self._local.identity.metadata.members
 
     @property

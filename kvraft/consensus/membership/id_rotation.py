@@ -43,7 +43,7 @@ class DiskIdRotation:
         return self._since is not None
 
     def is_running(self, now: float) -> bool:
-        """Return whether this node recently generated a disk ID that is not registered yet."""
+        """Return whether this node is replacing its disk ID, and the attempt has not timed out."""
         return now < self._runs_until and bool(self._local.identity.next_disk_id)
 
     @property

@@ -84,10 +84,10 @@ class PeerSet:
 
     # -- addresses that peers report
     def on_dialled_by(self, hello: Hello) -> None:
-        """Dial back a peer that connected to this node, at the address that the peer advertises.
+        """Open the return connection to a peer that has connected to this node.
 
-        The address is trusted only if the peer has the cluster's data. Otherwise an empty node with
-        a mistyped address could take the place of a member that is down.
+        The address that the peer advertises is used only if the peer has this cluster's data.
+        Otherwise a misconfigured empty node could take the place of a member that is down.
         """
         is_recorded = hello.is_configured or self._configurations.is_recorded
         has_data = self._handshake.is_of_cluster(hello) and not hello.rejoining

@@ -255,7 +255,7 @@ class Elections:
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("did not accept a new connection in time")
-            self._suspected_until = None  # still connected: wait for the election timeout
+            self._suspected_until = None  # the leader is reachable, so no early election
         if now < self._deadline:
             if self._shared.syncobj.is_candidate:
                 self._ask_votes_again(now)

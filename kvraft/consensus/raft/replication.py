@@ -596,7 +596,7 @@ class Replication:
             if follower.probe_sequence:
                 overdue = now - follower.probe_sent_at > timing.election_min_ms / 1000
             else:
-                # Acks wait for the follower's disk, which may be slow: allow them more time.
+                # Use a longer timeout for appends, because their acks wait for an fsync.
                 oldest = follower.in_flight[0][1] if follower.in_flight else now
                 overdue = now - oldest > 2 * timing.election_max_ms / 1000
             missed = follower.missed and not self._shared.disk_stalled
@@ -621,7 +621,7 @@ class CommitNotices:
         self._shared = shared
         self._replication = replication
         self.newest = shared.journal.commit
-        """The newest commit index that is scheduled to be sent to the followers."""
+        """The highest commit index for which a notice to the followers has been scheduled."""
         self.check_at = _NEVER
         """Time of the next check for followers that have not been sent the commit index."""
         self._notify_at = _NEVER  # deadline for sending the newest commit index

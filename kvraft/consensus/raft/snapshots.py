@@ -270,7 +270,7 @@ class SnapshotReceiver:
         return False
 
     def _unreadable(self, error: StorageError) -> None:
-        """Abandon loading an unreadable snapshot; the leader's next retry restarts the transfer."""
+        """Give up loading a received snapshot that is unreadable. The leader will resend it."""
         current = self._shared.disk.current
         assert current is not None
         self._repair.snapshot_damaged(current, error)

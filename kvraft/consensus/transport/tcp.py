@@ -555,7 +555,7 @@ class Dialer:
         self._next_address = address
 
     def abort(self) -> None:
-        """Stop dialling and close the connection. Consensus is notified in a later iteration."""
+        """Stop dialling and close the connection. Consensus is notified asynchronously."""
         self._task.cancel()
         self._lookup.close()
         if self.connection is not None:
