@@ -98,8 +98,8 @@ def draw(
 ) -> list[HistorySettings]:
     """Return the settings of all runs, cycling through the workloads with different faults.
 
-    Every fourth run lets faults overlap freely. That run shifts by one position in each cycle, so
-    that every workload is eventually tested with overlapping faults.
+    About one run in four lets faults overlap freely. The positions of these runs shift in each
+    cycle, so that every workload is eventually tested with overlapping faults.
     """
     return [
         HistorySettings(

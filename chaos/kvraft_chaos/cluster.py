@@ -128,8 +128,9 @@ class Node:
 
 
 LAST_WORDS_BYTES = 16 << 10
-"""Room for a node's last log messages when a file size limit simulates a full disk. The limit
-applies to the node's log file too.
+"""Bytes by which a node's log file may still grow while a full disk is simulated.
+
+The simulation limits the size of all the node's files. This margin lets the node log its error.
 """
 FILLER = "filler"
 """The name of the file that a full-disk fault creates to fill a node's file system."""
@@ -305,7 +306,8 @@ class ChaosCluster(ObservedCluster):
             if peer != name:
                 options += ["--dial", f"{peer}={self._addresses[self.link(peer_link(name, peer))]}"]
         if name in self._without_disk and not (node.directory / "identity").exists():
-            # The flag is needed only once, because the node then records the rejoin on disk.
+            # `--rejoin` is needed only at the first start after a wipe. The node then records in
+            # its data directory that it is rejoining.
             options += ["--rejoin"]
         return options
 

@@ -146,11 +146,12 @@ class HttpChannel:
     """A client's connections to one node, with the methods of `grpc.aio.Channel`."""
 
     def __init__(self, address: str, compared: set[bytes]) -> None:
-        """`compared` holds the idempotency keys of compare-and-set calls that have no response yet.
+        """Create a channel to the node at `address`.
 
-        Over HTTP, a compare-and-set is sent as a conditional put. If the client later asks for the
-        outcome of such a call, the stored put response must be converted to a compare-and-set
-        response.
+        Over HTTP, a compare-and-set is sent as a conditional put, so the server stores a put
+        response for it. If the client later queries the call's outcome, the channel must convert
+        that response back. `compared` identifies these calls: it holds the idempotency keys of the
+        compare-and-set calls that have no response yet.
         """
         self._address, self._compared = address, compared
         self._idle: list[_Connection] = []

@@ -196,10 +196,10 @@ async def until_answered(
 
 
 async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Faults:
-    """Run the workers while the leader is partitioned, and then while the next leader is killed.
+    """Run the workers through two faults: a partition of the leader, and later a leader crash.
 
-    The killed node is still restarting when this function returns. If a worker fails, this function
-    raises its error.
+    The crashed node is still restarting when this function returns. If a worker fails, this
+    function raises the worker's error.
     """
     endpoints = endpoints_of(cluster)
     stop = asyncio.Event()

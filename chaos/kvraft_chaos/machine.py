@@ -99,7 +99,7 @@ def _block() -> _Block:
     except OSError:
         high = EPHEMERAL_LOW
     if high < LOWEST + BLOCK:
-        # The ephemeral range covers almost all ports on this machine, so it cannot be avoided.
+        # Too few ports lie below this machine's ephemeral port range, so use ephemeral ports too.
         high = EPHEMERAL_LOW
     firsts = range(LOWEST, high - BLOCK + 1, BLOCK)
     for first in random.sample(firsts, len(firsts)):
@@ -206,9 +206,7 @@ class ProcessReaper:
         self._tell(str(folder.absolute()))
 
     def close(self) -> None:
-        """Stop the cleanup helper at a normal shutdown. It then keeps the registered
-        directories.
-        """
+        """Stop the cleanup process after a normal shutdown, without deleting any directories."""
         self._tell(CLOSED)
         if self._process is not None:
             self._process.communicate()

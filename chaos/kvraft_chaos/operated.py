@@ -149,8 +149,9 @@ BY_COMMAND = {
     "pause": ("pause",),
     "cut": ("halves", "isolate-leader", "isolate-follower", "one-way", "bridge", "ring"),
 }
-"""The faults that become possible with each operator command. Faults that repeat an action rapidly
-are excluded, because the commands may be slow.
+"""Maps each command that the user can supply with `--on` to the faults that it enables.
+
+Faults that repeat an action rapidly are not offered, because the user's commands may be slow.
 """
 
 
@@ -205,7 +206,9 @@ class ExternalLinks:
             self._proxies.remove_toxic(name, toxic)
             return
         last = [*self._toxics[name]] == [toxic]
-        if last:  # keep the record until the command succeeds, so that cleanup can retry it
+        # Restore the link before forgetting the fault. If restoring fails, the final cleanup can
+        # then try again.
+        if last:
             self._cluster.act("join", *reversed(self._between[name]))
         del self._toxics[name][toxic]
 

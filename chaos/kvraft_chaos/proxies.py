@@ -139,7 +139,9 @@ class Proxies:
             )
 
     def heal(self, *names: str) -> None:
-        """Remove all faults from these proxies. Connections that lost data are closed."""
+        """Remove all faults from these proxies. This closes any connection on which a fault has
+        dropped data.
+        """
         for name in names:
             shown = self.show(name)
             for toxic in shown["toxics"]:

@@ -58,10 +58,12 @@ def doubt_initial_value(
 ) -> Finding:
     """Downgrade an INVALID result to UNKNOWN if the register may have had another initial value.
 
-    If the user gave no initial value, the check is repeated with two candidates. The first is 0,
-    which many Jepsen tests start with. The second is `unwritten`, a value that a client read before
-    any client wrote it. If the user gave an initial value, the check is repeated with nil, because
-    Jepsen's own checker accepts a read of nil in any state.
+    The linearizability check is repeated with other initial values:
+
+    - If the user gave no initial value, try 0, which many Jepsen tests start with. Also try
+      `unwritten`, a value that a client read before any client had written it.
+    - If the user gave an initial value, try nil, because Jepsen's own checker always accepts a read
+      of nil.
     """
     if finding.verdict is not Verdict.INVALID:
         return finding

@@ -63,8 +63,9 @@ class ObservedLease:
 
     @property
     def latest_ns(self) -> int | None:
-        """The time by which the lease should have expired, or None if a
-        renewal's outcome is unknown.
+        """The latest time at which the lease should expire.
+
+        None if a renewal got no response, because that renewal may have extended the lease.
         """
         if self.unsure:
             return None
@@ -74,7 +75,7 @@ class ObservedLease:
     def first_gone(self) -> TimedCall | None:
         """The first call whose response showed that the lease had expired.
 
-        None if no call showed that, or if a client may have revoked the lease before.
+        None if there is no such call, or if the lease may have been revoked instead of expiring.
         """
         first = min(self.gone, key=lambda each: each.ended_ns, default=None)
         if first is None or self.revoke is None:

@@ -51,10 +51,10 @@ class _Taken(NamedTuple):
     """The set of linearized operations, stored compactly regardless of the history's length."""
 
     below: int = 0
-    """The length of the initial run of completed calls that are all linearized."""
+    """Number of completed calls at the start of the history that are linearized without a gap."""
     above: int = 0
-    """A bit mask of the linearized calls that follow the fully linearized start of the history. Its
-    size depends on the number of concurrent calls, not on the length of the history.
+    """A bit mask that shows which completed calls are linearized, starting at the first call that
+    is not. Omitting the earlier calls keeps the mask small even in a long history.
     """
     unknown: int = 0
     """A bit mask that shows which of the calls with unknown outcomes are linearized."""
@@ -85,8 +85,8 @@ class _Entry:
     match: "_Entry | None" = None
     observes: bool = False
     twin: int = 0
-    """For a call with an unknown outcome, the bit mask of the previous identical call, or 0 if
-    there is none. That call must be linearized first.
+    """Identical calls with unknown outcomes are linearized in the order of their invocation. This
+    bit mask identifies the identical call that must precede this call, or is 0 if there is none.
     """
     before: "_Entry | None" = field(default=None, repr=False)
     after: "_Entry | None" = field(default=None, repr=False)
@@ -137,9 +137,8 @@ class Search:
     def __init__(self, given: Sequence[Operation], model: Model, *, by_rank: bool = True) -> None:
         """Prepare a search over the operations in `given`, which must be sorted by invocation time.
 
-        With `by_rank`, the search tries operations only in the order of their revisions, which is
-        faster. Otherwise it follows each order until a result contradicts it, which explains a
-        failure better.
+        If `by_rank` is true, the search tries operations only in revision order, which is faster.
+        If it is false, the search tries all orders, which gives a better explanation of a failure.
         """
         self.operations = given
         self.seen: set[tuple[_Taken, State]] = set()
@@ -175,7 +174,7 @@ class Search:
 
     @property
     def spare(self) -> int:
-        """Number of extra search states visited. Without backtracking, each operation needs one."""
+        """Number of search states visited in addition to the minimum of one per operation."""
         return max(0, len(self.seen) - len(self.operations))
 
     def run(self, exhausted: Callable[[], bool]) -> Verdict:
@@ -360,8 +359,9 @@ search is exponential.
 TOTAL_SECONDS = 60.0
 """Time limit for a whole history. Keys that are not checked by then get the verdict UNKNOWN."""
 OPERATION_SECONDS = 0.0002
-"""Extra checking time per operation, added to the time limits for a key and for a whole history.
-This is five times the time that a valid operation needs.
+"""Seconds that each operation adds to the checker's time limits, both per key and in total.
+
+This is five times as long as it normally takes to check one operation.
 """
 SHOWN_CHARACTERS = 200
 """Maximum length of an argument or result in messages. A value can be a megabyte long."""

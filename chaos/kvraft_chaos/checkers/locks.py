@@ -28,14 +28,14 @@ EXCLUSION, TOKENS = "one holder", "tokens"
 MS = 1_000_000
 SECOND = 1_000 * MS
 UNCONFIRMED_NS = int((ATTACH_S - ATTACH_MARGIN_S) * SECOND)
-"""Time for which a client may rely on a new lock without acknowledging the grant. The store revokes
-a grant that is not acknowledged in time.
+"""Time for which a client may rely on a newly granted lock before confirming that it has received
+the lock. The store revokes the lock if the confirmation does not arrive in time.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A period in which a client certainly held a lock, from one grant of that lock."""
+    """The period after one successful acquire in which the client certainly held the lock."""
 
     acquire: TimedCall
     until_ns: int
@@ -63,10 +63,10 @@ class Holding:
         return f"token {self.token} ({event})" if self.token >= 0 else f"since {event}"
 
     def meets(self, earlier: "Holding") -> bool:
-        """Whether this client and the holder in `earlier` certainly held the lock at the same time.
+        """Whether this period of holding the lock overlaps the period `earlier`.
 
-        A period of zero length can overlap too, because the lock was held at some moment between
-        the acquire request and its response.
+        If this period has zero length, the client still held the lock at some moment during its
+        acquire call. It then counts as overlapping if that whole call lies within `earlier`.
         """
         lasts = self.until_ns > self.from_ns
         within = self.acquire.sent_ns >= earlier.from_ns
@@ -147,7 +147,10 @@ def check_tokens(events: Iterable[Event]) -> Finding:
 
 
 def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
-    """Yield (time, call) for each call that proves that the lock was still held at that time."""
+    """Find the calls that prove that the client still held the lock.
+
+    Yield (time, call) pairs, where `time` is the time until which the lock was certainly held.
+    """
     for use in uses:
         if not use.is_ok:
             continue
@@ -160,9 +163,10 @@ def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
 def _by_lease(
     acquire: TimedCall, uses: Iterable[TimedCall], lease: Iterable[TimedCall]
 ) -> Iterable[tuple[int, TimedCall]]:
-    """Yield (time, renewal) for each lease renewal that guarantees the lock until that time.
+    """Find the lease renewals that prove that the client still held the lock.
 
-    This relies on the guarantee that leases never expire early.
+    Yield (time, renewal) pairs, where `time` is the time until which the lock was certainly held.
+    The proof relies on the guarantee that leases never expire early.
     """
     given_up = [each.sent_ns for each in uses if each.f == "release"]
     given_up += [each.sent_ns for each in lease if each.f == "revoke"]

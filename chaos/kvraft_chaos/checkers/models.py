@@ -178,9 +178,10 @@ def excused(
 
 
 def _excused(finding: Finding, reason: str | None) -> Finding:
-    """Downgrade a violation of linearizability or mutual exclusion to UNKNOWN, if given a reason.
+    """If `reason` gives grounds to doubt a violation, change the verdict to UNKNOWN.
 
-    Violations of revision order or fencing token order always stay INVALID.
+    This applies only to violations of linearizability or mutual exclusion. Violations of revision
+    order or fencing token order always stay INVALID.
     """
     in_doubt = finding.checker in (LINEARIZABILITY, EXCLUSION)
     if reason is None or not in_doubt or finding.verdict is not Verdict.INVALID:
@@ -191,10 +192,10 @@ def _excused(finding: Finding, reason: str | None) -> Finding:
 def _with_initial_value(
     finding: Finding, events: Sequence[Event], initial: Register | None
 ) -> Finding:
-    """Account for a register that may have had a value before the history began.
+    """Adjust a linearizability violation that an unrecorded initial value could explain.
 
-    If an initial value may explain the violation, a Jepsen history gets the verdict UNKNOWN, and
-    any other history gets a hint in its message.
+    For a history from Jepsen, the verdict becomes UNKNOWN. For any other history, the verdict stays
+    INVALID, and the message suggests that the register had an initial value.
     """
     if finding.checker != LINEARIZABILITY or not finding.contradiction:
         return finding
@@ -211,7 +212,9 @@ def _with_initial_value(
 
 
 def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
-    """Return the value that the non-linearizable operation read, if no earlier request wrote it."""
+    """Return the value that the non-linearizable operation read, provided that no client had tried
+    to write that value. Otherwise return None.
+    """
     invoked, completed = finding.contradiction[0], finding.contradiction[-1]
     argument, answer = events[invoked].value or {}, events[completed].value or {}
     if events[invoked].f == "cas" and answer["succeeded"]:
@@ -455,8 +458,8 @@ class LockEvents:
         self._tokens: dict[tuple[int, str | None], int] = {}
         """The most recently granted fencing token, by client process and lock name."""
         self._ended: set[Place] = set()
-        """The (lock name, token) pairs that were lost or may have been released. A further release
-        of such a lock is treated as a no-op.
+        """The locks that their holder has lost or may have released, as (lock name, fencing token)
+        pairs. A later release of such a lock is treated as a no-op.
         """
 
     @property
@@ -571,10 +574,10 @@ def judge(
 
 
 def _harmless(model: str) -> frozenset[str]:
-    """Return the operations that cannot change a key's state without this model noticing.
+    """Return the names of the operations that may occur on a key without invalidating its check.
 
-    The result includes some operations of other models, because a lock may have the same name as
-    the key that it protects.
+    These are the model's own operations, and operations that do not change the modelled state. For
+    example, acquiring a lock does not change a register that has the same name.
     """
     others = OPERATIONS["register"] if model == "lock" else LOCK_OPERATIONS - {"fenced_put"}
     return OPERATIONS[model] | CHAOS_OPERATIONS | others
@@ -631,7 +634,7 @@ def _lock(events: Sequence[Event]) -> list[Finding]:
     if converter.ambiguous is not None:
         findings.append(converter.ambiguous)
     grants = [event for event in converted if event.f == "acquire" and event.type == "ok"]
-    # the program recorded every fencing token
+    # Check the order of the fencing tokens only if the history records all of them.
     if all(event.value["token"] >= 0 for event in grants):
         findings.append(check_tokens(converted))
     if any(event.f == "fenced_put" for event in events):

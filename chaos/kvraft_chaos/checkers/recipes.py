@@ -83,7 +83,9 @@ def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Cha
         if ask.is_unknown:
             open_ends.append(step)
         elif open_ends or not ask.is_ok:
-            continue  # the call failed, or an earlier unknown outcome left the booking uncertain
+            # Skip this call if it failed, or if an earlier call for this guest has an unknown
+            # outcome.
+            continue
         elif step is TAKEN and ask.result["seated"] is not has_one:
             if has_one:
                 return f"was turned away (event {ask.ended_index}), but has a seat"

@@ -66,9 +66,9 @@ operation's recorded result is impossible in the given state.
 
 
 def bound(state: Register, revision: int | None) -> Register | None:
-    """Record the revision that a client observed in the register's state.
+    """Return the register's state, updated with the revision that a client has observed.
 
-    Returns the new state, or None if the register cannot have that revision.
+    Returns None if the register cannot have that revision.
     """
     if revision is None or revision == state.revision:
         return state
@@ -261,14 +261,18 @@ STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
 
 
 def placeable(operations: Iterable[Operation]) -> list[Operation]:
-    """Remove operations with unknown outcomes that cannot affect the verdict, to speed up the
-    check.
+    """Speed up the check by removing operations that cannot affect the verdict.
 
-    A read with an unknown outcome can always be removed. A write with an unknown outcome can be
-    removed if its value appears in no result and no `cas` condition. However, all writes are kept
-    if the history could reveal a write without showing its value. That is the case if the history
-    has a delete, a failed `cas` without the current entry, a `cas` that expects a revision that no
-    result shows, or a `cas` that only requires the key to exist.
+    Only operations with an unknown outcome are removed. Such a read is always removed. Such a `put`
+    or `cas` is removed if its value appears in no result and in no `cas` condition.
+
+    No writes are removed if a client could have noticed a write without seeing its value. That is
+    possible if the history contains, for example:
+
+    - a delete
+    - a failed `cas` whose result lacks the current entry
+    - a `cas` that expects a revision that no result shows
+    - a `cas` that only requires the key to exist
     """
     given = list(operations)
     if all(operation.completed is not None for operation in given):
@@ -286,9 +290,10 @@ def placeable(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _shown_values(operations: Iterable[Operation]) -> tuple[set[str | None], bool]:
-    """Return all values that clients read or expected in a compare-and-set.
+    """Collect all values that clients have read, or have expected in a compare-and-set.
 
-    The second result is true if some operation could reveal a write without showing its value.
+    Returns these values and a flag. The flag is true if a client could have noticed a write without
+    seeing the written value, for example through a failed compare-and-set.
     """
     values: set[str | None] = set()
     known_revisions: set[int | None] = {None}

@@ -402,7 +402,10 @@ class _Replay:
                 newest = _Floor(point, call)
 
     def settle(self, calls: Sequence[TimedCall]) -> None:
-        """Check that a call with an unknown outcome explains each unacknowledged logged change."""
+        """Check the changes in the store's change log that no acknowledged write accounts for.
+
+        Each such change must come from a call with an unknown outcome.
+        """
         unknown = _by_key(call for call in calls if call.is_unknown)
         for revision, group in self._versions.groups.items():
             if revision in self._owners:
@@ -447,8 +450,9 @@ class _Replay:
         return revision
 
     def _read(self, call: TimedCall) -> int:
-        """Return the revision at which a read-only call is linearized, or 0 for a historical
-        read.
+        """Check a read-only call, and return the revision at which it is linearized.
+
+        Return 0 if the call explicitly asked for a past revision.
         """
         past = call.argument.get("revision") if call.f == "list" else None
         if past is not None:

@@ -188,7 +188,10 @@ def contradicted(checker: str, given: Iterable[Write], log: Iterable[Change]) ->
 
 
 def _nobodys(given: Iterable[Write], log: Iterable[Change]) -> str | None:
-    """Describe the first value in the change log that no client wrote, or that occurs twice."""
+    """Check that every value in the change log was written by a client, and appears only once.
+
+    Return a description of the first violation, or None.
+    """
     written = {(write.key, write.value) for write in given}
     seen: dict[tuple[str, str], int] = {}
     for change in log:

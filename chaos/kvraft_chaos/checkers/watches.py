@@ -111,8 +111,9 @@ def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
 
 
 def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that a watch without a start revision reports no write that finished before it
-    began.
+    """Check the watches that were opened without a start revision.
+
+    Such a watch must not report writes that were acknowledged before the watch was opened.
     """
     acknowledged = sorted(
         (write for write in writes(calls) if write.call.is_ok),

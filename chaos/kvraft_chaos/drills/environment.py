@@ -279,7 +279,7 @@ class CardCompany:
         self._call(f"refund {name}", FAST)
 
     def slow_down(self, latency_ms: int) -> None:
-        """Add latency to the slow one of the two connections to the payment provider."""
+        """Add latency to one of the two proxies in front of the simulated payment provider."""
         self._proxies.latency(SLOW, latency_ms=latency_ms)
 
     def _call(self, words: str, line: str) -> None:

@@ -122,7 +122,10 @@ def naive_buy(sale: Sale, buyer: str) -> bool:
 
 
 def store_buy(sale: Sale, buyer: str) -> bool:
-    """Reserve the seat, pay, and confirm the reservation. Refund the payment if it has expired."""
+    """Reserve the seat, pay, and confirm the reservation.
+
+    If the reservation has expired before it is confirmed, refund the payment.
+    """
     _come(sale, buyer)
     seats = Reservations(sale.kv, sale.seat, 1)
     while not seats.hold(buyer, HOLD_S):

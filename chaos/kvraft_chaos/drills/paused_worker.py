@@ -25,8 +25,8 @@ WAIT_S = 8.0
 FIRST_TOKEN = 41
 """The fencing token of the first worker. The second worker gets 42."""
 NAMES = 40
-"""Maximum number of locks that the drill acquires in one call to advance the fencing token counter.
-Each lock advances the counter by one.
+"""Maximum number of locks to acquire in one call. The drill acquires these locks only to advance
+the fencing token counter, which grows by one for each lock.
 """
 
 

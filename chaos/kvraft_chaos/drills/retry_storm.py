@@ -108,8 +108,9 @@ def _through_an_outage(
 ) -> None:
     """Run the callers during an outage that drops all responses.
 
-    If the callback `all_sent` is given, the outage starts only once it returns true. The kvraft
-    client needs this, because it sends no request to a node that already appears unreachable.
+    If the callback `all_sent` is given, the outage is delayed until the callback reports that all
+    requests have been sent. Without this delay, the kvraft client could find the nodes unreachable
+    and send no requests at all.
     """
     outage = Event()
 

@@ -43,7 +43,7 @@ HOLDERS_TOLD = 16
 
 
 def weight_of_place(place: Place) -> int:
-    """Return how much removing a lock request counts towards the work limit of one log entry."""
+    """Return the cost of removing a lock request. The total cost per log entry is limited."""
     return PLACE_ENTRIES + len(place.names)
 
 
@@ -70,8 +70,8 @@ class Locks(State):
     def keep_alive(self, command: LeaseKeepAlive) -> LeaseResult:
         """Renew a lease.
 
-        If the lease was created for a lock request, the renewal also acknowledges that request's
-        grant.
+        If the store created the lease for a lock, the renewal also confirms that the client has
+        received the lock.
         """
         lease = self.leases.get(command.lease_id)
         if lease is None:
@@ -169,8 +169,9 @@ class Locks(State):
         self.ending_leases, self.ending_places = set(), set()
 
     def due(self) -> tuple[list[int], list[Place]]:
-        """Return the expired leases and lock requests, oldest first, as many as one log entry may
-        remove.
+        """Return the expired leases and lock requests, oldest first.
+
+        The result is limited to the number that one log entry may remove.
         """
         now_ms, most = self.now_ms, self.limits.expiries_per_entry
         late = [
@@ -198,7 +199,7 @@ class Locks(State):
         return leases, places
 
     def weight_of(self, lease_id: int) -> int:
-        """Return how much removing a lease counts towards the work limit of one log entry."""
+        """Return the cost of removing a lease. The total cost per log entry is limited."""
         return len(self.keys_of(lease_id)) + sum(map(weight_of_place, self.places_of(lease_id)))
 
     # -- Holders and waiters
@@ -273,13 +274,17 @@ class Locks(State):
                 self.grant_place(head)
 
     def grant_pending(self) -> None:
-        """Grant the locks that the previous log entry left out because of its limit on grants."""
+        """Grant the locks that were postponed because each log entry may grant only a limited
+        number.
+        """
         before = self.next_token
         self.grant_free_locks()
         self.revision += self.next_token != before
 
     def postpone_grants(self) -> None:
-        """Remember which locks could still be granted, so that the next log entry grants them."""
+        """Record the locks that are available but not yet granted. The next log entry grants
+        them.
+        """
         waited_for = {name for place in self.places if not place.tokens for name in place.names}
         heads = {self.queue(name)[0] for name in waited_for}
         self.grantable = {place.names[0] for place in heads if self.could_hold(place)}
@@ -296,7 +301,9 @@ class Locks(State):
     def note(
         self, kind: LockRequestState, place: Place, since_ms: int, ending: Ending | None = None
     ) -> None:
-        """Record a state change of a lock request at the next revision."""
+        """Record that a lock request has changed state. The change gets the store's next
+        revision.
+        """
         request = place.request
         change = LockChange(
             revision=self.revision + 1,
@@ -321,8 +328,8 @@ class Locks(State):
     ) -> None:
         """Remove a lock request.
 
-        A lease that was created for the request is removed too if the client never received the
-        lock.
+        If the store created a lease for this request and the client never received the lock, remove
+        that lease too.
         """
         used = place.tokens and ending != Ending.UNATTENDED
         self.leave(place, ending)
@@ -380,8 +387,8 @@ class Locks(State):
         def wanted(request: Acquire) -> tuple[object, ...]:
             return request.names, request.mode, request.capacity, request.owner
 
-        # The lease ID is None if the request asks for a new lease. A retry may instead name the
-        # lease that the first attempt created.
+        # A retry must use the same lease as the original request. If the store created that lease,
+        # the retry may either give the lease's ID or omit it.
         lease_id = command.lease_id
         same_lease = place.own_lease if lease_id is None else lease_id == place.lease_id
         if wanted(command) != wanted(place.request) or not same_lease:
@@ -415,8 +422,9 @@ class Locks(State):
         return self.next_place - 1
 
     def check_memory(self) -> None:
-        """Reject a new lock request if the store already tracks too many, counting finished
-        ones.
+        """Reject a new lock request if the number of stored requests has reached the limit.
+
+        Finished requests count too, because the store keeps them for some time.
         """
         if len(self.places) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
@@ -476,7 +484,7 @@ class Locks(State):
     def in_the_way(self, place: Place) -> Iterable[Place]:
         """Return the lock requests that must finish before this one can be granted.
 
-        For a semaphore the result is empty, because no particular holder has to release it.
+        For a semaphore the result is empty, because a release by any holder frees a slot.
         """
         request = place.request
         if request.mode == LockMode.COUNTED and request.capacity > 1:
@@ -594,8 +602,9 @@ class Locks(State):
     # -- Fences and guards
 
     def check_fences(self, fences: Iterable[Fence]) -> None:
-        """Reject the command if a fencing token is stale. Also note the exclusive locks that it
-        holds.
+        """Reject the command if any of its fencing tokens is stale.
+
+        Otherwise, record the exclusive locks for which the command has a valid token.
         """
         self.fenced = set()
         for fence in fences:

@@ -54,9 +54,10 @@ def outlined(result: Result, limit: int) -> Result:
 
 
 def with_both_keys(result: Result) -> Result:
-    """Restore the key in a write result's previous entry.
+    """Restore the key of the previous key-value pair in a write's result.
 
-    Shortening the result may have removed that key, because the new entry has the same key.
+    A write returns both the new and the previous pair. To save space, the key may have been omitted
+    from the previous pair, because both keys are the same.
     """
     if isinstance(result, PutResult | UpdateResult) and result.entry and result.previous:
         previous = result.previous._replace(key=result.entry.key)

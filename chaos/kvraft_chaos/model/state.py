@@ -109,7 +109,9 @@ class State:
     past: list[dict[bytes, KeyValue]] = field(default_factory=list)
     """A full copy of the key-value data after each revision, for reads at past revisions."""
     forgotten: int = 0
-    """Number of oldest revisions that count as compacted. The reference model still keeps them."""
+    """Number of revisions that have been compacted. Unlike the real store, the reference model
+    keeps their data.
+    """
     compacted: int = 1
     """The oldest revision that can be read."""
     history_bytes: int = 0

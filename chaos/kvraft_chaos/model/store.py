@@ -185,7 +185,7 @@ class Model(Locks):
     def keeps_lease(self, command: c.Put | c.CompareAndSet) -> bool:
         """Whether a write asks to keep the key's current lease.
 
-        Rejects the write if it combines several of the options lease ID, TTL and keep-lease.
+        Rejects the write if it sets more than one of `lease_id`, `ttl_ms` and `keep_lease`.
         """
         choices = (command.lease_id is not None, command.ttl_ms is not None, command.keep_lease)
         if sum(choices) > 1:
@@ -307,8 +307,8 @@ class Model(Locks):
     def get_range(self, query: c.GetRange) -> Page:
         """Read a range of keys within a transaction.
 
-        Every scanned key counts towards the command's limit on keys, even one that it has just
-        deleted.
+        A transaction may access only a limited number of keys. Every key in the scanned range
+        counts towards that limit, including keys that the transaction has already deleted.
         """
         start, limit = query.start, query.limit
         keys = self.between(start, query.end)

@@ -144,7 +144,8 @@ class Documents:
     def take(self, raw: bytes, malformed: Reason = Reason.WRONG_TYPE) -> Any:
         """Parse a JSON value and return a copy that the caller may modify.
 
-        The value is removed from the cache, so parsing it again is charged to the budget again.
+        The parsed value does not stay cached. Parsing it again therefore counts again towards the
+        limit on the JSON bytes that one command may process.
         """
         try:
             return deepcopy(self.look(raw, Refusal(Reason.TOO_LARGE), Refusal(malformed)))
@@ -211,8 +212,9 @@ class Evaluation:
         return Unmet(deciding, tuple(self._mismatched), found)
 
     def _truth(self, part: Condition) -> tuple[bool, int]:
-        """Evaluate part of a condition. Return its truth value and the index of the deciding
-        clause.
+        """Evaluate part of a transaction condition.
+
+        Return whether it is true, and the index of the comparison that determined this result.
         """
         if isinstance(part, Clause):
             return self._clause(part)
@@ -321,9 +323,7 @@ def in_order(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
 
 
 class Draft:
-    """A key's value while update actions are applied to it, held either as bytes or as parsed
-    JSON.
-    """
+    """The intermediate value of a key during an update, stored as bytes or as parsed JSON."""
 
     def __init__(self, value: bytes | None, documents: Documents) -> None:
         self.value, self.documents = value, documents

@@ -74,7 +74,9 @@ def _storm(
 
 
 SETTLE_MS = 1_000
-"""Pause after a fault that disables a node: about the time that a node needs to restart."""
+"""Pause between the end of a fault that disables a node and the start of the next fault. A node
+needs about this long to restart.
+"""
 
 
 def _successive(

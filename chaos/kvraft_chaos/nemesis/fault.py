@@ -52,7 +52,8 @@ class NodeOrRole(Argument):
 class Number(Argument):
     """An integer argument of a fault.
 
-    Generated plans choose a value from `low` to `high`. Users may give any from `least` to `most`.
+    Random values lie between `low` and `high`. A value that the user supplies must lie between
+    `least` and `most`.
     """
 
     low: int

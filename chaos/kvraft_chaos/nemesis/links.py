@@ -91,7 +91,9 @@ class Bridge(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         bridge, *others = arguments["order"]
         left, right = others[: len(others) // 2], others[len(others) // 2 :]
-        self.affected = tuple(right)  # the bridge node and the other group form a majority
+        # Only the right group counts as unavailable, because the left group and the bridge node
+        # still form a majority.
+        self.affected = tuple(right)
         self.cut(cluster, [link for a in left for b in right for link in _both_ways(a, b)])
         return f"{' '.join(left)} - {bridge} - {' '.join(right)}"
 
@@ -168,7 +170,8 @@ class _Toxics(_BadLinks):
 
 class Delay(_Toxics):
     name = "delay"
-    # On all nodes, this fault slows the cluster down but does not break the quorum by itself.
+    # Even when applied to all nodes, this fault only slows the cluster down. It does not break the
+    # quorum.
     costs_of_all = Cost.MINORITY
     sentence = "messages are delayed, with latency and jitter in each direction"
     takes = taking(
@@ -196,7 +199,8 @@ class Bandwidth(_Toxics):
 
 class Slicing(_Toxics):
     name = "slicing"
-    # On all nodes, this fault slows the cluster down but does not break the quorum by itself.
+    # Even when applied to all nodes, this fault only slows the cluster down. It does not break the
+    # quorum.
     costs_of_all = Cost.MINORITY
     sentence = "data arrives in small pieces, with pauses in between"
     takes = taking(

@@ -310,7 +310,8 @@ class _Execution:
             self._mark("strike", occurrence, detail, Injection.SKIPPED)
             return
         self._active[occurrence.number] = occurrence
-        # read the clock first, as the fault may act long before the call returns
+        # Record the start time before injecting the fault, because the fault may take effect long
+        # before `inject` returns.
         begun_ns = self.now_ns()
         result = Injection.INJECTED
         try:

@@ -1,7 +1,7 @@
 """Computes and prints the verdict of a chaos run, using only the files in its directory.
 
-If the run was killed, the node logs are missing. The verdict is then invalid if the other files
-show a violation, and otherwise unknown.
+A run that was killed has no node logs, so it cannot be checked completely. Its verdict is INVALID
+if the remaining files show a violation, and UNKNOWN otherwise.
 """
 
 import json
@@ -163,10 +163,11 @@ is None if that recovery was not observed.
 
 
 def recovery(events: Iterable[Event], marks: Sequence[Mark]) -> Recovery:
-    """Return how long the cluster took to elect a leader and to serve requests after all faults.
+    """Return two recovery times, both measured from the removal of the last fault.
 
-    The second time comes from probe requests. It is extended if a workload operation that started
-    after the last fault still found the cluster unavailable.
+    `leader_ms` is the time until a leader was elected. `operations_ms` is the time until probe
+    requests succeeded. If a workload operation found the cluster unavailable even later,
+    `operations_ms` is the time of that failure instead.
     """
     measured = next((mark.value for mark in marks if mark.type == "recovered"), None)
     healed_ns = phase_ns(marks, "healed")

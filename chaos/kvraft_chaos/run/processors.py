@@ -25,8 +25,9 @@ class ProcessorShare:
         self._before = self._times()
 
     def percent(self) -> int | None:
-        """Return the percentage of the CPU time they needed that the processes got, or None if
-        unknown.
+        """Return the processes' CPU time as a percentage of the time that they were runnable.
+
+        Return None if this cannot be measured.
         """
         ran, waited = (now - then for now, then in zip(self._times(), self._before, strict=True))
         return round(100 * ran / (ran + waited)) if ran > 0 and waited >= 0 else None

@@ -22,8 +22,8 @@ one election timeout, a second one for a split vote, and the timeout of a call t
 old leader.
 """
 NOTICED_NS = 600_000_000
-"""A node that becomes unresponsive within this time after a fault ends is still considered a victim
-of that fault, because status polls detect unresponsive nodes with a delay.
+"""Grace period after a fault ends. If a node is found unresponsive during this period, the fault is
+still considered the cause, because status polls detect unresponsive nodes with a delay.
 """
 
 MS = 1_000_000
@@ -53,9 +53,12 @@ class Silence:
     def is_of_the_machine(self) -> bool:
         """Whether the outage can be blamed on an overloaded machine.
 
-        That is the case if the outage is within the limit after subtracting the time that nodes
-        waited for a CPU. It is also the case if the nodes waited for most of the outage, because
-        elections then time out repeatedly.
+        This is true in two cases:
+
+        - Without the time that the nodes spent waiting for a CPU, the outage would have been short
+          enough to pass the check.
+        - The nodes spent most of the outage waiting for a CPU, which makes elections time out
+          repeatedly.
         """
         served_percent = 100 * (self.ms - self.waited_ms) / self.ms
         return self.ms - self.waited_ms <= SILENT_MS or served_percent < STARVED_PERCENT
@@ -131,9 +134,9 @@ def _needs_majority(event: Event, argument: Any) -> bool:
 
 
 # -- Periods with a quorum, according to the faults and the status polls
-# A node is excluded from the available quorum while a fault affects it, and afterwards until it
-# responds again. A node that stops responding without a fault is not excluded, so that the check
-# reports the resulting outage.
+# To decide whether a quorum was available, a node counts as down from the start of a fault that
+# affects it until it responds again. A node that stops responding without any fault still counts as
+# up, so the resulting outage is reported as a bug.
 
 
 def _majorities(plan: Plan, marks: Sequence[Mark]) -> Iterator[Span]:

@@ -311,11 +311,14 @@ class MutationTally:
         del self.open[asked]
 
     def check(self) -> None:
-        """Compare the clients' mutations with the log, after all clients have finished.
+        """After all clients have finished, check how often each of their mutations was applied.
 
-        An acknowledged mutation must be applied exactly once, a rejected mutation never, and any
-        other mutation at most once. Mutations that are safe to retry may be applied more often.
-        Several responses with the same request ID count as one.
+        - An acknowledged mutation must be applied exactly once, even if it was acknowledged several
+          times under the same request ID.
+        - A rejected mutation must never be applied.
+        - A mutation with an unknown outcome may be applied at most once.
+
+        Mutations that are safe to repeat may be applied more often.
         """
         self.crash(list(self.open))
         answered = Counter(self.answered)

@@ -33,8 +33,8 @@ PATIENCE = 20.0
 SWEEP = 0.5
 """Interval between the invariant checks that compare several nodes, in seconds."""
 FINAL_IDENTITY = 1 << 40
-"""ID of the first write that checks the cluster after the faults have ended. It is higher than the
-ID of any client write.
+"""First ID for the writes that test the cluster after all faults have ended. It is higher than the
+ID of any write by a simulated client.
 """
 
 SMALL = Bounds(
@@ -113,8 +113,10 @@ class Run:
 
 
 def _draw_bounds(chance: Chance) -> Bounds:
-    """Choose random server limits. A short history makes watches hit compacted revisions, and a
-    high limit on uncommitted entries makes new leaders truncate longer logs.
+    """Choose random server limits.
+
+    If the server retains few revisions, watches run into compaction. If it allows many uncommitted
+    entries, a leader change truncates more of the log.
     """
     return Bounds(
         replace(SMALL.apply, history_revisions=chance.pick((10, 60))),

@@ -13,9 +13,8 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 SHARES: Final = (0, 1, 1, 4)
-"""The factors from which a run randomly picks to scale the weight of each fault or operation. On
-average, a quarter of the faults and operations are disabled, and another quarter become four times
-as frequent.
+"""Each run multiplies the frequency of each fault and operation by one of these factors, chosen at
+random. On average, a quarter of them are disabled, and a quarter become four times as frequent.
 """
 PIECE_BYTES: Final = 6
 """Number of random bytes to extract from each random float, which has 53 random bits."""

@@ -34,8 +34,9 @@ RESEND = 0.05
 GIVE_UP = 10.0
 """Seconds after which a partitioned link drops an undelivered message."""
 ANSWER_EARLY = (0.05, 0.1)
-"""The server times out a request slightly before the client's deadline. The margin is the first
-value (in seconds), or the second value times the request's timeout if that is smaller.
+"""How long before the client's deadline the server times out a request.
+
+The pair is (seconds, fraction of the request's timeout). The server uses the shorter of the two.
 """
 SILENCE = 7.0
 """Seconds that a client needs to detect, through unanswered keepalive pings, that a server has lost
@@ -609,7 +610,9 @@ same request may still have been applied.
 _LOST_IN_TIME: Mapping[tuple[Reason, StoreOutcome], str] = {
     (Reason.DEADLINE, StoreOutcome.UNKNOWN): "UNKNOWN_RESULT",
 }
-"""The error reason that the real service sends when a request times out after it was proposed."""
+"""The error reason that the real server returns if a request times out after being proposed to
+Raft.
+"""
 
 
 def failure_of(told: Denied | NoAnswer, address: str) -> Failure:

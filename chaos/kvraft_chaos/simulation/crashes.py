@@ -177,26 +177,25 @@ class IdentitySubject:
 
 
 # -- Enumerating and checking crash states
-#
-# The disk is copied before every I/O step of a workload. Each copy suffers a process kill or one of
-# several kinds of power loss, and is then reopened. The recovered data must include everything that
-# storage had reported as durable. Recovered data must itself be durable, so a second power loss
-# follows. The workload resumes from some of the crash states, to test crashes during and after
-# recovery.
+# The test copies the disk before every I/O step of a workload, and checks each copy as follows:
+# 1. Simulate a process kill or one of several kinds of power loss.
+# 2. Reopen the storage, and check that it has all data that it had reported as durable.
+# 3. Simulate a second power loss, to check that the recovered data is itself durable.
+# On some copies the workload then continues, to test crashes during and after recovery.
 
 
 LOSSES = (
     *(Loss.EVERYTHING, Loss.NOTHING),
     *(Loss.PREFIX,) * 3,
     *(Loss.SUBSET,) * 4,
-    # With None, each file and directory gets its own randomly chosen kind of data loss.
+    # None means that the kind of data loss is chosen randomly for each file and directory.
     *(None,) * 2,
 )
 """The ways in which a simulated power loss drops unsynced data. The randomized ways are listed
 several times, because each attempt gives a different result.
 """
 DEEPER = 0.02
-"""Fraction of the crashed disks on which the workload is run again, to test repeated crashes."""
+"""Probability that the test continues on a disk after a crash, in order to crash it again."""
 
 
 class Subject(Protocol):

@@ -1,9 +1,11 @@
 """Simulation runs that corrupt the files of running nodes, in addition to the usual faults.
 
-The nodes must repair their files without an operator, even if all disks are corrupt at once. A node
-that exits before finishing its repair has to discard its data, and the cluster tolerates this for
-only one node at a time. If a second node would have to discard its data, the run checks that an
-operator could salvage the data from all data directories, and then undoes the corruption.
+The nodes must repair their files without an operator, even if all disks are corrupt at once.
+
+A node that exits before it has finished a repair must discard its data and rejoin. The cluster
+tolerates this for only one node at a time. If it would happen to a second node, the simulator
+checks that the offline salvage tool handles the data directories correctly. It then undoes the
+corruption, so that the run can continue.
 """
 
 from dataclasses import replace

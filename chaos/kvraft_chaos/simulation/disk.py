@@ -346,8 +346,8 @@ class SimulatedDisk:
                 depth + 1 < len(parts)
                 and parts[depth + 1] in self._resolve(parts[: depth + 1], DirectoryNode).cached
             ):
-                # Skip the fsync for this path component, because only the deepest existing
-                # directory may not be durable yet.
+                # This directory already has a subdirectory, so it was fsynced earlier. Only the
+                # deepest existing directory of the path may still need an fsync.
                 continue
             self._step("sync_dir", "/".join(parts[:depth]))
             parent.sync()
@@ -557,9 +557,9 @@ def _used(directory: DirectoryNode) -> int:
 
 
 # -- The log writer, with simulated disk latency
-#
-# A batch of log records is written when its simulated latency has passed. If the process crashes
-# earlier, the real write code runs up to a random I/O step, which leaves a partial batch on disk.
+# A batch of log records reaches the disk only after a simulated delay. If the process crashes
+# during that delay, the simulator performs a random number of the batch's I/O steps, which leaves a
+# partial batch on disk.
 
 
 _T = TypeVar("_T")

@@ -100,8 +100,8 @@ class Violation:
 
 @dataclass(slots=True)
 class _Seen:
-    """Records how far the invariant checks have verified one node process: the last term that it
-    led, its commit index and its applied operations.
+    """The state of a node process when its invariants were last checked: the last term in which it
+    was leader, its commit index, and its applied operations.
     """
 
     term_led: int = 0
@@ -123,9 +123,7 @@ class Invariants:
         term in which the entry was created.
         """
         self._voters: set[str] = set()
-        """The set of voters, as known to the first node that committed the newest committed
-        entry.
-        """
+        """The cluster's voters at the time when the newest committed entry was committed."""
         self.max_committed = 0
         self.order: list[int] = []
         """The IDs of all operations, in the order in which they were first applied on any node."""

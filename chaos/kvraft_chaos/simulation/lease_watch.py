@@ -18,10 +18,11 @@ from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_client.policy.progress import LeaseClock, LeaseState
 
 # -- The documented bound on late lease expiry
-#
-# Each leader change may delay expiry by min(smallest TTL / 4, 10 s) plus one commit. Expiry may
-# also be delayed by time without a leader, by stalls, and by leadership transfers. To avoid false
-# alarms, any doubtful interval counts as time without a leader.
+# A lease may expire late for two reasons:
+# - Each leader change may add the time of one commit, plus a quarter of the smallest TTL (at most
+#   10 s).
+# - Expiry may be postponed while the cluster has no leader, is stalled, or is transferring
+#   leadership. To avoid false alarms, the check assumes such a state whenever it is unsure.
 
 
 SAMPLE = 0.1
@@ -44,9 +45,9 @@ class Availability:
     def __init__(self, nodes: Mapping[str, SimulatedNode]) -> None:
         self._nodes = nodes
         self.excused = 0.0
-        """Total seconds of unavailability since the run started, including an allowance for each
-        leader change. A lease may expire late by as much as this total has grown since the lease's
-        last renewal.
+        """Total seconds for which the cluster has been unavailable, plus an allowance for each
+        leader change. Any time added here after a lease's last renewal may delay the lease's
+        expiry.
         """
         self._before = 0.0
         self._worked = False
@@ -165,8 +166,10 @@ class LeaseWatch:
         self.acked.setdefault(lease_id, []).append(Acked(ttl_ms, sent_true, index))
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        """Check that the leases and lock waits that expire in a log entry are not overdue, and
-        start timers for new leases and lock waits.
+        """Update the expiry timers after a log entry has been applied.
+
+        For each lease or lock wait that the entry expired, check that it did not expire too late.
+        For each new lease or lock wait, start a timer.
         """
         for lease_id in self.model.expired:
             self.expired += 1
@@ -210,8 +213,10 @@ class LeaseWatch:
             self.applied_log.report(kind, f"{detail}, at most {allowed:.3f} s are promised")
 
     def judge(self) -> None:
-        """Check at the end of the run that no lease or lock wait is overdue, and that no lease
-        expired before its acknowledged TTL.
+        """Run the final checks of expiry times.
+
+        No remaining lease or lock wait may be overdue. No lease may have expired less than one TTL
+        after the client sent a renewal that the server acknowledged.
         """
         for lease_id, (_, timed) in self.live.items():
             self._check_late("lease-late", lease_id, timed)
@@ -221,8 +226,8 @@ class LeaseWatch:
             for acked in self.acked.get(lease_id, ()):
                 end = next((each for each in endings if each.index > acked.index), None)
                 earliest = acked.sent_true + acked.ttl_ms / 1000.0 * (1.0 - RATE_ERROR) - ROUNDING
-                # Skip the check if the TTLs differ, because the expired lease is then a newer lease
-                # that reused the ID of a revoked lease.
+                # Compare only if the TTLs match. A different TTL means that the renewed lease was
+                # revoked, and that the expired lease is a newer one with the same ID.
                 if end is not None and end.ttl_ms == acked.ttl_ms and end.time < earliest:
                     detail = f"lease {lease_id} ended {end.time - acked.sent_true:.3f} s after the"
                     detail += f" sending of an acknowledged renewal of {acked.ttl_ms} ms"

@@ -27,7 +27,9 @@ SLOW_LINK = (0.0, 1.2)
 
 
 class LivenessCampaign(Campaign):
-    """A run that injects the seed's usual faults, and then heals only a majority of the nodes."""
+    """A simulation run that injects random faults, and then restores only a majority of the
+    nodes.
+    """
 
     def __init__(
         self,

@@ -51,8 +51,8 @@ from kvraft_client.policy.progress import LockRequestState as ClientState
 from kvraft_client.policy.retry import Effect
 
 # -- A lock acquisition stream between a client and a node
-#
-# The stream closes when the client cancels it or stops polling, as if the connection had broken.
+# The stream closes when the client cancels it. If the client stops polling, the server treats the
+# connection as broken and also closes the stream.
 
 
 SILENCE_S = 2.5
@@ -171,7 +171,9 @@ def _follow(
 
 
 def hanging_up(command: Acquire) -> Serve[CallResult[News]]:
-    """Return a request handler that closes the stream, as cancelling the gRPC call would."""
+    """Return a request handler that closes a lock request's stream. This simulates a client that
+    cancels its gRPC call.
+    """
     return partial(_hang_up, command)
 
 
@@ -469,8 +471,13 @@ MIX: dict[str, int] = {
     "borrowed": 1,
 }
 NO_OWNER, TRIES, SHARED_LEASE, STREAMED, FORGETFUL = 0.2, 0.15, 0.4, 0.5, 0.12
-"""Probabilities that a lock request has no owner name, does not wait, uses a shared lease, waits on
-a stream, or is never confirmed or released by its client.
+"""The probabilities that a lock request:
+
+- has no owner name (`NO_OWNER`)
+- does not wait if the lock is taken (`TRIES`)
+- shares its lease with other locks (`SHARED_LEASE`)
+- waits on a stream (`STREAMED`)
+- is abandoned by its client without being confirmed or released (`FORGETFUL`)
 """
 
 
@@ -525,7 +532,10 @@ class Locking:
         return all(each is not None and isinstance(each.result, GuardResult) for each in told)
 
     async def _come_back(self, command: Acquire) -> None:
-        """Resume a lock request from before the restart, and then release the lock."""
+        """Resume a lock request that the client made before it restarted.
+
+        If the lock is granted, hold it for a while and release it.
+        """
         held = await self._holder.acquire(command, self._patience(), streamed=self._draw(STREAMED))
         if held is not None:
             await self._hold(held)
@@ -588,7 +598,8 @@ class Locking:
         if held is None:
             return
         is_over = mode is LockMode.SHARED or await self._holder.release(held.command)
-        # Skip the write if the release got no response, because the lock may still be held.
+        # This write must use an invalid fencing token. Skip it if releasing the lock got no
+        # response, because the token may then still be valid.
         if is_over:
             await self._holder.write(Put(COUNTER, b"-1"), held.fences)
         await self._let_go(held)

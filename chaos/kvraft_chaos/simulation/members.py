@@ -240,8 +240,10 @@ class MemberNemesis(Nemesis):
         super()._rejoin(node)
 
     def _wipe_without_flag(self, fault: Fault) -> None:
-        """Erase the node's disk and let the node rejoin. These runs cannot test a restart without
-        `--rejoin`, because `--join` implies that flag.
+        """Erase the node's disk, and restart the node with `--rejoin`.
+
+        In other kinds of run, this fault omits `--rejoin`. That is not possible here, because nodes
+        are added with `--join`, which implies `--rejoin`.
         """
         self._wipe_and_rejoin(fault)
 
@@ -385,8 +387,8 @@ class MembersCampaign(Campaign):
         horizon = LIGHT_HORIZON if self._is_light else None
         super().__init__(seed, MACHINES, switches, plan, MEMBERS, horizon=horizon)
         if self._is_light:
-            # After the faults, wait only until the operator's last request has finished. The final
-            # checks wait separately for the cluster to recover.
+            # After the faults end, wait just long enough for the last membership request to finish.
+            # The final checks have their own wait for the cluster to recover.
             self._quiet = DEADLINE
         first = self._world.names[: Chance(seed, "size").pick((1, 3, 3, 3, 5))]
         self._cluster = Cluster(self._world, first)
@@ -414,8 +416,10 @@ class MembersCampaign(Campaign):
                 self._world.invariants.report("other-voters", detail)
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
-        """Check that running learners become voters and that the log has every member's address.
-        Then stop the non-members, and run the usual final checks.
+        """Check the cluster's membership at the end of the run.
+
+        Every running learner must become a voter, and the Raft log must contain every member's
+        address. Afterwards, stop all nodes that are not members, and run the general final checks.
         """
         world, cluster = self._world, self._cluster
         end = world.now + PATIENCE
@@ -452,8 +456,8 @@ class MembersCampaign(Campaign):
         leader = world.leader()
         for peer in cluster.listed.peers:
             node = world[peer.name]
-            # A node without data that was started with `--join` trusts only the member at that
-            # address.
+            # An empty node that was started with `--join ADDRESS` trusts only the member at
+            # ADDRESS.
             join = node.addresses.join
             seeds = {join} if join else {*node.addresses.peers.values()}
             is_led = any(world[name].addresses.own in seeds for name in cluster.voters)

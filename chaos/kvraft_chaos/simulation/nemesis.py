@@ -99,8 +99,8 @@ _AMOUNT: dict[str, tuple[float, float]] = {
 PAUSES = (0.7, 1.2, 2.0)
 """Mean intervals between faults, in seconds. Each run picks one value, and faults may overlap."""
 AT_ONCE, AT_ONCE_SECONDS = 0.4, (0.001, 0.3)
-"""Probability that a fault starts almost immediately after the previous fault, and the range of
-that short delay in seconds.
+"""Some faults start almost immediately after the previous fault. `AT_ONCE` is the probability of
+this, and `AT_ONCE_SECONDS` is the minimum and maximum delay.
 """
 SAME_NODE = 0.6
 """Probability that two closely spaced faults hit the same node."""
@@ -420,18 +420,17 @@ class Nemesis:
         if self._may_lose_a_disk():
             node = self._node(fault)
             self._lose_disk(node)
-            # An earlier fault may have set `--rejoin`, but this fault must start the node without
-            # it.
+            # This fault tests a start without `--rejoin`, so clear the flag in case an earlier
+            # fault has set it.
             node.rejoin = False
             self._start(node)
             self._after(fault.seconds, partial(self._rejoin, node))
 
     def _rejoin_in_lag(self, fault: Fault) -> None:
-        """Make one node lag, and then let a second node rejoin with an empty disk while the
-        up-to-date nodes are partitioned from both.
+        """Test that a lagging node and a node with an empty disk cannot form a quorum.
 
-        In a three-node cluster, the lagging node and the rejoining node are a majority, but they
-        must not form a quorum.
+        First, isolate one node so that it lags. Then wipe a second node, and let it rejoin while it
+        can reach only the lagging node. In a three-node cluster, these two nodes are a majority.
         """
         late, wiped = fault.nodes
         half = fault.seconds / 2

@@ -147,8 +147,9 @@ class LiveLog:
     def durable_index(self) -> int:
         """Index up to which the log would survive a power loss."""
         journal = self._journal
-        # While the node rewrites log entries to repair corruption, its durable index ignores the
-        # older copies that are still on disk. In that case, read the index from the disk.
+        # While the node repairs corruption by writing its log entries again, it reports only the
+        # new copies as durable. The old copies would survive a power loss too, so in that case
+        # compute the index from the disk's contents.
         is_rewritten = journal._sequences[0] > journal.durable_sequence  # noqa: SLF001 - a check
         return max(journal.durable_index, self._stored_index() if is_rewritten else 0)
 
@@ -311,8 +312,10 @@ class Process:
         self.engine.start()
 
     def _stored_index(self) -> int:
-        """Return the last log index that would survive a power loss. Return 0 without reading the
-        disk if no corruption was ever injected.
+        """Return the last log index that would survive a power loss, by reading the disk.
+
+        This is needed only while corruption is being repaired, so return 0 if the simulator has
+        never corrupted this disk.
         """
         if not self._node.disk.damaged:
             return 0
@@ -468,8 +471,9 @@ class Process:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
         # A node with a new, empty disk must not vote or acknowledge entries until it has rejoined.
-        # The check skips a node that has already rejoined, because the cluster may invalidate its
-        # data directory's ID while an acknowledgement is still waiting for an fsync.
+        #
+        # Nodes that have rejoined before are exempt from this check. Such a node can be told to
+        # rejoin again while an earlier, valid acknowledgement is still waiting for an fsync.
         is_outside = self.engine._membership.facts.must_join  # noqa: SLF001 - as `_inside`
         if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
@@ -643,7 +647,7 @@ class SimulatedNode:
         self.wiped = False
         """Whether the node lost its disk and has not yet become a voter again."""
         self.replaced = False
-        """Whether a copy of this node may have replaced it as a member of the cluster."""
+        """Whether the cluster may have accepted a clone of this node in place of the original."""
         self.command_version = NEWEST_VERSION
         """The newest protocol version that the node will support when it next starts."""
         self.release: Release | None = None
@@ -745,8 +749,9 @@ class SimulatedNode:
             self.run(process.turn.take)
 
     def _poll(self, process: Process) -> None:
-        """Run the event loop's periodic poll, and schedule the next poll. If the loop has run
-        recently, only check the timers.
+        """Run the node's periodic event loop iteration, and schedule the next one.
+
+        If another event has recently triggered an iteration, only check the node's timers.
         """
         if self.process is not process:
             return
@@ -838,8 +843,10 @@ class SimulatedNode:
         return True
 
     def _open(self) -> Process:
-        """Create the node's process. If the data is corrupt, move it to a quarantine directory and
-        start empty, provided that the real server would consider this safe.
+        """Create the node's process.
+
+        If the node's data is corrupt and `--rejoin` is set, move the data to a quarantine directory
+        and start with no data. Like the real server, refuse to start if that would be unsafe.
         """
         try:
             return Process(self, self.shared.settings)
@@ -887,8 +894,9 @@ class SimulatedNode:
             self.disk.power_loss(self.disk_chance, loss)
         else:
             self.disk.kill()
-        # Re-read this node's log from disk first. Its messages in flight may let other nodes commit
-        # entries, and the invariant checks then read this log.
+        # Load the crashed node's log from disk before closing its connections. Messages that are
+        # still in flight can make other nodes commit entries, and the invariant checks then need
+        # this log.
         self._keep_stored()
         self.shared.network.node_down(self.name, silent=power, keep=keep)
         for told in self.shared.process_ended:

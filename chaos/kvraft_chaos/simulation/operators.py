@@ -1,13 +1,13 @@
 """Simulation runs in which an operator makes mistakes and then corrects them.
 
-Nodes start with an empty disk, another node's disk, a restored backup or a wrong `--peers` list.
-Copies of single nodes or of the whole cluster run beside the originals. After each correction, all
-nodes must serve again, no second cluster may have been bootstrapped, and no acknowledged write may
-be lost.
+The operator starts nodes with an empty disk, another node's disk, a restored backup or a wrong
+`--peers` list. The operator also runs copies of nodes alongside the originals. After each mistake
+is corrected, all nodes must serve requests again, in a single cluster that has every acknowledged
+write.
 
-Finally, some disks are replaced by old copies, possibly on a majority. Nodes cannot detect this
-rollback until they contact a node with a current disk. From then on, no node may serve without the
-entries that the current disk has committed.
+As the last mistake, the operator rolls some nodes back to old copies of their disks. These nodes
+may be a majority, so they cannot detect the rollback until they contact an up-to-date node. After
+that contact, they must not serve requests while they lack committed entries.
 """
 
 import json
@@ -333,9 +333,10 @@ class Operators:
         copy of the cluster is running.
         """
         self._astray: set[str] = set()
-        """Members that were unreachable when a copy of the cluster started. Such a member may need
-        an operator's help, because its copy may have replaced it, or it may have joined the copied
-        cluster.
+        """The members that were unreachable when a copy of the cluster started.
+
+        An operator may have to repair such a member. The original cluster may have accepted the
+        member's copy in its place, or the member may have joined the copied cluster.
         """
         self._retired: set[SimulatedNode] = set()
         self._set_up = len(world.names)
@@ -422,7 +423,8 @@ class Operators:
             world.run(chance.between(0.0, 1.0))
             for node in self._nodes:
                 self._stop(node)
-            # Wait until all scheduled node starts have happened, and then stop those nodes too.
+            # Some nodes were scheduled to start later. Wait until they have started, and stop them
+            # too.
             world.run(0.5)
             for node in self._nodes:
                 self._stop(node)
@@ -453,8 +455,9 @@ class Operators:
         return False
 
     def _follow_advice(self) -> None:
-        """Erase and rejoin each node whose data directory the cluster no longer accepts, as the
-        server's warning tells an operator to do.
+        """Wipe and rejoin each node whose data directory the cluster no longer accepts.
+
+        This is the remedy that the server's warning recommends to operators.
         """
         for node in self._nodes:
             told = node.refused_by(self._world.leader())
@@ -473,8 +476,9 @@ class Operators:
                 self._start(node)
 
     def _is_apart(self, node: SimulatedNode) -> bool:
-        """Whether a node rejects the leader because their logs have diverged. This happens after
-        the node has joined a copy of the cluster.
+        """Whether a node rejects the leader's connection because their logs have diverged.
+
+        This happens if the node has previously followed the leader of a copied cluster.
         """
         leader = self._world.leader()
         told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
@@ -529,8 +533,8 @@ class Operators:
         for node in self._nodes:
             self._start(node)
         if not (world.invariants.violations or self._is_undecided):
-            # While a copy of the cluster was running, it may have rejected connections from the
-            # original nodes. Wait until their reconnect backoff has expired.
+            # The original nodes may have dialed the copied cluster and been rejected. Wait until
+            # their reconnect backoff has expired.
             world.run(2.0 if self._copied else 0.0)
             self._settles()
         if self._copied:
@@ -552,9 +556,10 @@ class Operators:
             world.scheduler.after(chance.between(2.0, 4.0), partial(self._start, node))
 
     def _watch_places(self, cut: Sequence[SimulatedNode]) -> None:
-        """Exclude a member from the invariant checks if the cluster accepts a copy of the member in
-        its place. This can happen if the member is partitioned from the leader before it can
-        announce the new ID of its data directory.
+        """Stop checking a member's invariants if the cluster accepts a copy in its place.
+
+        When the cluster notices a copy, every member announces a new ID for its data directory. If
+        the original is partitioned from the leader at that moment, the copy's ID may be accepted.
         """
         if not self._copied:
             return
@@ -721,7 +726,8 @@ class Operators:
         limit = world.now + 10.0
         while not self._names.have_met and world.now < limit:
             world.run(0.005)
-            # Force reconnects, in case the copied nodes are connected only to each other.
+            # The copied nodes may be connected only to each other. Occasionally reset their
+            # connections, so that they get a chance to reach an original node.
             if chance.happens(0.01):
                 for one, other in permutations(own.values(), 2):
                     world.network.reset(one, other)
@@ -750,15 +756,15 @@ class Operators:
             self._start_all(everyone, 0.3)
 
     def _is_exposed(self, node: SimulatedNode) -> bool:
-        """Whether a node may still share its data directory's ID with its copy because the node has
-        had no opportunity to replace that ID.
+        """Whether a node has had no chance yet to get a data directory ID that differs from its
+        copy's ID.
         """
         if node.ledger.state.disks.get(node.name) != self._copied.get(node.name):
             return False
         links = self._world.network.links.values()
         is_cut = any(link.cut for link in links if node.name in (link.source, link.target))
-        # While a member is down, its copy is the only process with that name. The cluster then
-        # detects no duplicate, and does not replace the IDs.
+        # If an original member is down, the cluster sees only its copy and detects no duplicate.
+        # The data directories then keep their IDs.
         return is_cut or bool(self._astray) or self._world.now - self._names.met_at < RENEWAL_S
 
     def _forget_copies(self) -> None:
@@ -787,11 +793,12 @@ class Operators:
 
     @property
     def _is_undecided(self) -> bool:
-        """Whether only a human can decide if the original cluster or its copy has the valid data.
+        """Whether an operator must decide if the original cluster or its copy has the valid data.
 
-        This happens if no majority of the original nodes was connected when the copy started. It
-        also happens if a member was down, and a diverged copy of that member connected before the
-        member did.
+        This is necessary in two cases:
+
+        - When the copied cluster started, no majority of the original nodes was connected.
+        - A member was down, and a diverged copy of that member reached the cluster first.
         """
         contradicted = any(node.is_diverged for node in self._nodes)
         return 2 * len(self._astray) > len(self._nodes) or (bool(self._astray) and contradicted)
@@ -827,11 +834,10 @@ class Operators:
         self._world.scheduler.after(0.05, partial(self._write_there, nodes))
 
     def _old_copies(self) -> None:
-        """Replace some nodes' disks with old copies. The nodes cannot detect this rollback until
-        they contact a node with newer data.
+        """Roll some nodes back to old copies of their disks.
 
-        After that contact, no node may serve requests without the newer data, and no node may
-        discard the newer data.
+        The nodes cannot detect the rollback until they contact an up-to-date node. From then on,
+        the test checks that no node serves outdated data, and that no node discards the newer data.
         """
         world, chance = self._world, self._chance
         names = chance.sample(world.names, chance.integer(1, len(world.names) - 1))

@@ -28,11 +28,10 @@ change succeeds only after all nodes are upgraded.
 
 
 class RollingUpgrade:
-    """Upgrades the nodes one at a time. Meanwhile, it repeatedly sends a command that only the new
-    version supports (changing a cluster limit).
+    """Upgrades the nodes one at a time, and randomly rolls some of them back.
 
-    One node stays on the old release until the end, so the other nodes can safely roll back until
-    then.
+    Rolling back is safe because one node stays on the old release until the end. Throughout the
+    upgrade, the test keeps trying to change a cluster limit, which only the new release supports.
     """
 
     def __init__(self, world: World, seed: int, release: Release) -> None:

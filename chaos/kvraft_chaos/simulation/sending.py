@@ -44,8 +44,8 @@ EXTRA_COPY = 0.08
 EXTRA_COPY_DELAY_S = 1.5
 """Delay of a late duplicate request, in seconds."""
 LATE_COPY = 0.5
-"""Probability that the client sends a duplicate of a mutation after it has asked the server for the
-mutation's final outcome.
+"""Probability that the client sends a duplicate of a mutation after asking the server whether the
+mutation was applied. This simulates a request that the network has delayed.
 """
 OTHER_REQUEST = 0.03
 """Probability that the client wrongly reuses a completed request's ID for a different mutation."""
@@ -352,8 +352,8 @@ class Sending:
         applied = sent.result.result is not None or sent.result.omitted
         if self._process.chance.happens(LATE_COPY):
             self._process.begin(self._send_extra_copy(unresolved.request, 0.0, CONTROL_S))
-        # The server may have expired an old idempotency key. For an old request, a response of "not
-        # applied" therefore does not rule out that an earlier attempt was applied.
+        # The server forgets idempotency keys after some time. If the request is old, it may
+        # therefore have been applied even though the server now responds "not applied".
         is_late = self._now() - unresolved.sent_true > RESEND_S
         self._tally.fail(unresolved.asked, unknown=applied or is_late)
         return None if is_late else sent.result

@@ -68,8 +68,10 @@ class SimulatedLinks:
         self._apply(name)
 
     def _silent(self, name: str, stream: str) -> bool:
-        """Whether the link would drop requests, and not only responses, if a Toxiproxy `timeout`
-        fault were added in the direction `stream`.
+        """Whether the link would drop requests after adding a Toxiproxy `timeout` fault.
+
+        `stream` is the direction of the new fault. A false result means that only responses would
+        be dropped.
         """
         given = self._toxics[name].values()
         return stream == "upstream" or ("timeout", "upstream") in {each[:2] for each in given}

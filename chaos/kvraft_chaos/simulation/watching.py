@@ -25,10 +25,9 @@ from kvraft_client.policy.progress import OUTAGE_S, WATCH_RETRY, WatchPosition
 from kvraft_client.policy.retry import Attempts, Effect, Failure
 
 # -- A watch stream between a client and a node
-#
 # The client requests each message only after it has read the previous one, which simulates flow
-# control for a slow reader. The stream breaks if a message is lost or the node does not know the
-# watch.
+# control for a slow reader. The stream breaks if a message is lost, or if the node no longer has
+# the watch.
 
 
 PROGRESS_MS = 800
@@ -162,10 +161,9 @@ def _follow(
 
 
 # -- Checking watch events against the log
-#
-# As in etcd, watch events must be ordered, unique, reliable (no gaps), atomic, resumable and
-# bookmarkable. Each response must therefore contain exactly the next events, and its revision must
-# not skip undelivered events.
+# Watches give the same guarantees as in etcd. Each response must contain exactly the next events,
+# in order, without gaps or duplicates. A response must not report progress beyond an event that has
+# not been delivered.
 
 
 @dataclass(slots=True)
@@ -212,8 +210,10 @@ class Subscription:
             self._report("watch-ahead", f"says {through}, {known} is the newest")
 
     def rewind(self) -> None:
-        """Expect the events of a partially delivered revision again, because the client crashed and
-        discarded them.
+        """Go back to the first event of the current revision.
+
+        A client that crashes discards a partially received revision, so the watch must deliver all
+        of that revision's events again.
         """
         self._part = 0
 

@@ -298,8 +298,8 @@ class Changes:
             case 0:
                 txn = Txn(None, (Txn(enough, moves, (Get(source),)),))
             case 1:
-                # This transaction has no condition, so the withdrawal may violate the constraint on
-                # balances after the deposit has already been planned.
+                # Deposit first, and then withdraw without checking the balance. If the withdrawal
+                # overdraws the account, the server must roll back the deposit too.
                 txn = Txn(None, (give, take, Get(source)))
             case _:
                 txn = Txn(enough, moves, (Get(source), Get(target)))

@@ -41,8 +41,9 @@ class _Socket:
 
 
 class Pipe:
-    """One direction of a proxied connection. It passes data through the toxics, which can
-    change.
+    """One direction of a proxied connection.
+
+    Data passes through a chain of toxics (faults), which can be added and removed at any time.
     """
 
     def __init__(

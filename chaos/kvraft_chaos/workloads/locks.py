@@ -30,8 +30,8 @@ LOOK_MS = 50
 is measured.
 """
 LOOKS = 120
-"""Maximum number of reads while waiting for a key to expire. If the key outlasts them, its deletion
-is checked only in the store's change log at the end of the run.
+"""Maximum number of times to read a key while waiting for it to expire. If the key still exists
+after the last read, the store's change log is used at the end of the run to check its deletion.
 """
 HEALED_LEASES = 3
 

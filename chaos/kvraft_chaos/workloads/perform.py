@@ -63,9 +63,10 @@ class CallHandler:
     tell: Callable[[Any], Any]
     """Converts the client's result to the JSON value that the history records."""
     retold: bool = False
-    """Whether the store can be asked for the call's outcome after a timeout, which requires the
-    call to be a single write. If so, the result formatter must also accept the response that the
-    store saved.
+    """Whether the client can ask the store for the call's outcome after a timeout.
+
+    This is possible only if the call is a single write. The store then returns the write's saved
+    response, which the function `tell` must be able to format.
     """
     reads: bool = False
     """Whether the call is read-only. A read without a response is recorded as failed, not as
@@ -159,8 +160,8 @@ class OpenResources:
     async def drop(self) -> None:
         """Close all watches, and release the locks that the client library renews automatically.
 
-        Locks on a lease that the workload granted itself are left to expire. The checker assumes
-        that such a lock is held until its lease expires or the history shows a release.
+        Locks that are attached to an explicitly granted lease are left to expire. The history would
+        not show their release here, so the checker would wrongly assume that they are still held.
         """
         locks, self.locks = self.locks, {}
         watches, self.watches = self.watches, {}
@@ -692,13 +693,17 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             raise _open(unknown) from unknown
         except KvraftError as error:
-            # the first attempt took effect, so report an unknown outcome, not a failure
+            # If the retry fails although the first attempt took effect, the call must not be
+            # recorded as failed. Report its outcome as unknown.
             if was_done:
                 raise OutcomeUnknown(str(error), reason=error.reason) from error
             raise
 
     async def _told(self, ask: Callable[[], Awaitable[bool]]) -> bool:
-        """Run one transaction and return whether it succeeded. After a timeout, ask the store."""
+        """Run one transaction, and return whether its condition was true.
+
+        If the call times out, ask the store whether the transaction was applied.
+        """
         try:
             return await ask()
         except OutcomeUnknown as unknown:
@@ -727,9 +732,10 @@ class _Recipes:
 
 
 def _open(unknown: OutcomeUnknown) -> OutcomeUnknown:
-    """Copy an unknown-outcome error without its request ID.
+    """Return a copy of an `OutcomeUnknown` error without the request ID.
 
-    A recipe call makes several requests, so one request's outcome does not describe the whole call.
+    The failed call consists of several requests. Omitting the ID prevents the caller from looking
+    up one request's outcome and mistaking it for the outcome of the whole call.
     """
     return OutcomeUnknown(str(unknown), reason=unknown.reason, endpoint=unknown.endpoint)
 

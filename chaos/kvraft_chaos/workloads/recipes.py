@@ -13,8 +13,8 @@ SEATS_PREFIX, QUOTA, QUEUE = "seats", "quota", "queue"
 SEATS = 2
 """Number of seats per show. There are more clients than seats, so some guests are rejected."""
 GUESTS = 10
-"""Number of bookings that each client attempts for one show before it moves to the next. Shows must
-change because a fault can keep a client from giving its seat back.
+"""Number of seat bookings that each client attempts for one show before it moves to the next show.
+A fault can prevent a client from cancelling a booking, so a single show would eventually sell out.
 """
 REGIONS = ("eu", "us", "ap")
 TOTAL = 2_000

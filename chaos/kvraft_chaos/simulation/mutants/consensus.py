@@ -101,7 +101,7 @@ def recorded_as_committed_before_it_is_stored() -> Patch:
 
 @mutant("all_lose_power_before_they_have_new_identities", "keep-their-identities")
 def new_identities_forgotten_at_a_restart() -> Patch:
-    """Bug: a node that restarts while data directory IDs are being replaced keeps its old ID."""
+    """Bug: a restart makes a node forget that its data directory needs a new ID."""
     begin = DiskIdRotation.__init__
 
     def forgets(self: DiskIdRotation, *args: Any) -> None:
@@ -264,7 +264,7 @@ def sent_snapshot_not_pinned() -> Patch:
 
 @mutant("blocks_do_not_wait_for_the_loop", "assertion")
 def snapshot_file_known_late() -> Patch:
-    """Bug: a snapshot's writer thread may use its file before the event loop stores the handle."""
+    """Bug: a race lets the snapshot writer thread use its file handle before the handle is set."""
 
     def begin(
         self: QueuedSnapshot, store: SnapshotStore, writer: Writer, index: int, term: int
@@ -294,7 +294,7 @@ def member_table_goes_back() -> Patch:
 
 @mutant("a_replaced_disk_elects_nobody", "elected-with-a-replaced-disk")
 def disk_counts_once_applied() -> Patch:
-    """Bug: a member's new data directory ID takes effect on apply instead of on log append."""
+    """Bug: a new data directory ID takes effect when its log entry is applied, not appended."""
     return replaced(DiskTable, "current", property(lambda self: self.stored.disks))
 
 
@@ -324,7 +324,7 @@ def read_questions_numbered_from_one() -> Patch:
 
 @mutant("a_large_entry_that_nobody_else_has_gives_way", "stopped")
 def tail_behind_a_large_entry_unseen() -> Patch:
-    """Bug: PySyncObj's check for log truncation misses the entries that follow a large entry."""
+    """Bug: PySyncObj overlooks conflicting log entries that come after a large entry."""
     getitem = Journal.__getitem__
 
     def bounded(self: Journal, key: int | slice) -> Entry | list[Entry]:

@@ -46,7 +46,7 @@ def vote_healed_from_others() -> Patch:
 
 @mutant("two_damaged_directories_are_not_both_set_aside", "two-set-aside")
 def set_aside_while_another_rejoins() -> Patch:
-    """Bug: a node gives up its corrupt data to rejoin even if the other nodes have no data."""
+    """Bug: a node discards its corrupt data even while another node has lost its data too."""
 
     def answers(hello: Hello | None) -> str | None:
         return "does not respond" if hello is None else None

@@ -200,7 +200,7 @@ def moves_not_passed_on() -> Patch:
 
 @mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")
 def connected_where_the_next_dial_goes() -> Patch:
-    """Bug: if a peer's address changes during a dial, the untried new address is recorded."""
+    """Bug: if a peer's address changes while connecting, the new one is recorded unverified."""
     outbound_up = RaftEngine.on_outbound_up
 
     def at_next(self: RaftEngine, peer: str, ack: Hello, _: str) -> None:
@@ -239,11 +239,11 @@ def removed_disk_takes_its_name_back() -> Patch:
 
 @mutant("copies_at_new_addresses_leave_the_originals_alone", "original-dialled")
 def copies_dial_recorded_addresses() -> Patch:
-    """Bug: nodes dial the addresses in the log even if all members are configured elsewhere."""
+    """Bug: nodes copied to new addresses connect to the original nodes listed in their logs."""
     return replaced(AddressBook, "is_elsewhere", lambda _: False)
 
 
 @mutant("a_learner_restarts_before_it_has_applied_anything", "never-joins")
 def early_dial_never_returned() -> Patch:
-    """Bug: a joining node never dials back members that connected before it knew the cluster ID."""
+    """Bug: a new node never connects to the members that contacted it before it had joined."""
     return replaced(PeerSet, "_dial_the_rest", _nothing)

@@ -27,9 +27,7 @@ class Mutant:
 
     @property
     def switches(self) -> Switches:
-        """The settings that enable or disable each safety check, with the checks that this injected
-        bug removes turned off.
-        """
+        """The server's safety check settings, with the checks named in `off` disabled."""
         return replace(Switches(), **dict.fromkeys(filter(None, self.off.split("+")), False))
 
 

@@ -472,7 +472,7 @@ def watch_skips_on_slow_consumer() -> Patch:
 
 @mutant("a_mark_of_progress_promises_what_was_handed_out", "mark-ahead")
 def progress_mark_ahead_of_delivery() -> Patch:
-    """Bug: a watch reports progress up to the node's revision before delivering all events."""
+    """Bug: a watch's progress notification covers events that have not been delivered yet."""
     message = Watcher._message  # noqa: SLF001 - the bug is injected here
 
     def of_the_node(self: Watcher, changes: list[Change]) -> Message:
@@ -539,7 +539,7 @@ def upgrade_without_the_last_node() -> Patch:
 
 @mutant(WAITS, "states-differ")
 def meaning_by_the_header_of_an_entry() -> Patch:
-    """Bug: followers apply entries by the newest protocol version, but the leader does not."""
+    """Bug: followers use the newest protocol version while the leader still uses the old one."""
     apply = Replica.apply
 
     def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch:

@@ -217,8 +217,9 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
 
 
 def digests(world: World) -> list[str]:
-    """Return the state hashes of all nodes at the same log index. A mismatch is not reported as a
-    violation, so that the caller can evaluate it.
+    """Return the state hashes of all nodes at the same log index.
+
+    The simulator's own report of differing hashes is suppressed, so the caller must compare them.
     """
     told: list[list[StateHash] | Denied] = []
     node = replica(world, "A")
@@ -243,7 +244,9 @@ def two_compare_and_sets_have_one_winner(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
-    """The leader commits a forwarded command, but its response to the follower is lost."""
+    """The leader commits a write that a follower forwarded, but the response is lost. The follower
+    must report the outcome as unknown.
+    """
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     asked = Submission(world, "B", put("k", 7))
@@ -259,8 +262,8 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
-    """Only the leader-to-follower connection breaks, so the leader could receive a forwarded
-    command but not respond to it.
+    """A follower can send to the leader, but the connection in the other direction is broken. A
+    write sent to the follower must still get a response within a second.
     """
     world.boot("A")
     world.network.reset("A", "B")

@@ -42,8 +42,10 @@ class Copied(Operators):
         self._machines[name].addresses = {**self._machines[name].addresses, peer: machine}
 
     def each_node_finds_another_one_of_the_absent(self) -> Findings:
-        """A copy of node A starts while node C is down. Later, A connects to a copy of C, and B
-        connects to the real C. The two pairs must not both form a quorum.
+        """Two copies of the same node must not give the cluster two quorums.
+
+        While node C is down, a copy of node A runs briefly. Later, A connects to a copy of C, and B
+        connects to the real C. At most one of these two pairs may form a quorum.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -79,9 +81,10 @@ class Copied(Operators):
             )
 
     def a_cut_off_member_finds_a_copy_of_the_leader(self) -> Findings:
-        """Node B is partitioned from its leader C, and connects to a copy of C. The copy belongs to
-        a copied cluster that has already diverged and assigned new IDs to its data directories. B
-        must keep running.
+        """A follower must keep running if it connects to a diverged copy of its leader.
+
+        Follower B is partitioned from its leader C, and then reaches a copy of C. That copy belongs
+        to a separate, copied cluster, whose data directories have different IDs by then.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -115,9 +118,10 @@ class Copied(Operators):
             )
 
     def a_second_copy_comes_after_a_lost_connection(self) -> Findings:
-        """A copy of a node makes the cluster assign new IDs to all data directories. Node C
-        reconnects before it learns that its new ID was committed. When a second copy appears, the
-        cluster must still replace all IDs again, including C's.
+        """Each time the cluster detects a copied node, every data directory must get a new ID.
+
+        During the first such change, node C's connection breaks before C learns that its new ID is
+        committed. When a second copy appears, C must nevertheless change its ID again.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -135,8 +139,10 @@ class Copied(Operators):
             return findings(keeps_its_identity=nodes["A"].ledger.state.disks["C"] == disks["C"])
 
     def _let_c_lose_its_place(self) -> None:
-        """Make the cluster invalidate the ID of node C's data directory, by briefly running a copy
-        of node A while C is down. Then restart C.
+        """Put node C in a state in which it has to rejoin the cluster, and restart it.
+
+        To do so, briefly run a copy of node A while C is down. The cluster detects the copy, and
+        invalidates the ID of C's data directory.
         """
         world, leader = self._world, self._world.nodes["A"]
         world.boot("A")
@@ -148,9 +154,10 @@ class Copied(Operators):
         world.restart("C")
 
     def a_restart_does_not_go_back_in_the_member_table(self) -> Findings:
-        """The cluster invalidates the ID of node C's data directory, and C then registers again.
-        When the nodes restart and replay those log entries, they must not return to the outdated
-        IDs.
+        """Replaying the log after a restart must not restore outdated data directory IDs.
+
+        The log in this test has one entry that invalidates the ID of node C's data directory, and a
+        later entry that registers a new ID for C.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -163,9 +170,10 @@ class Copied(Operators):
             return findings(goes_back=any(engine.hello().next_disk_id for engine in engines))
 
     def who_has_joined_again_votes_after_a_power_loss(self) -> Findings:
-        """A copied node makes the cluster invalidate the ID of node C's data directory. Node B
-        crashes just as C registers a new ID. Nodes A and C must still elect a leader after a power
-        loss.
+        """A node that has just rejoined must be able to vote after a power loss.
+
+        Node C has to rejoin because the cluster has detected a copied node. As soon as C has
+        rejoined, B crashes. A and C then lose power, and must elect a leader without B.
         """
         world = self._world
         with world:
@@ -173,8 +181,10 @@ class Copied(Operators):
             return write_without_the_third(world, "A", "C")
 
     def _end_before_its_log_has_the_new_identity(self) -> SimulatedNode:
-        """Start a copy of node C, so that the cluster assigns new IDs to its data directories. Cut
-        node A's power before A has stored the log entry with the new IDs. Return the copy of C.
+        """Make node A lose the log entry that assigns new IDs to the members' data directories.
+
+        Start a copy of node C, which causes the cluster to commit such an entry. Then cut A's power
+        before A has stored the entry. Return the copy of C.
         """
         world, a = self._world, self._world.nodes["A"]
         world.boot("A")
@@ -189,8 +199,11 @@ class Copied(Operators):
         return copy
 
     def a_member_ends_before_its_log_has_its_new_identity(self) -> Findings:
-        """Node A loses the log entry that assigned a new ID to its data directory. Node C then
-        crashes, and node B must still be elected with A's vote.
+        """A node must still be able to vote after losing the log entry with its new data directory
+        ID.
+
+        Node A loses that entry in a power loss, and node C crashes. B must be elected with A's
+        vote.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -206,8 +219,10 @@ class Copied(Operators):
             )
 
     def a_member_without_the_new_identities_finds_a_copy(self) -> Findings:
-        """Node A loses the log entry that assigned new IDs to the data directories, and can then
-        reach only an outdated copy of node C. A and the copy must not form a quorum.
+        """A node that has missed a change of data directory IDs must not form a quorum with a copy.
+
+        Node A loses the log entry with the new IDs in a power loss. After its restart, A can reach
+        only a copy of node C that still has C's old ID.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -227,9 +242,11 @@ class Copied(Operators):
             )
 
     def a_member_is_cut_off_before_it_has_its_new_identity(self) -> Findings:
-        """Node A is partitioned while the cluster assigns new IDs to its data directories, after
-        node C has announced its new ID. A can then reach only a copy of C, and must not form a
-        quorum with that copy.
+        """A node that is partitioned during a change of data directory IDs must not form a quorum
+        with a copy.
+
+        Node C announces its new ID, and node A is partitioned before the change completes. A can
+        then reach only a copy of C.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -269,9 +286,11 @@ class Copied(Operators):
             )
 
     def all_lose_power_before_they_have_new_identities(self) -> Findings:
-        """All nodes lose power while they are assigning new IDs to their data directories, after
-        detecting a copied node. They must finish assigning the IDs after restarting, because the
-        copy could return.
+        """A change of data directory IDs must resume after a power loss.
+
+        The cluster detects a copied node, and starts assigning new IDs to lock the copy out. All
+        nodes then lose power. They must finish the change after restarting, because the copy could
+        return.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -293,11 +312,11 @@ class Copied(Operators):
             )
 
     def a_copy_that_has_gone_on_leads_with_a_snapshot(self) -> Findings:
-        """Node A loses power, and then connects to diverged copies of nodes B and C. A must not
-        replace its log with a snapshot from the copies.
+        """A node must not replace its log with a snapshot from a diverged copy of the cluster.
 
-        Of the commits made since the copies were taken, A remembers only the entry that assigned
-        new IDs to the data directories.
+        Nodes B and C are copied, and the original cluster then commits more entries. Node A loses
+        power, and afterwards connects to the copies. A's only evidence of the later commits is the
+        entry that assigned new IDs to the data directories.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -321,8 +340,8 @@ class Copied(Operators):
             another.start()
             world.until(lambda: not any(node.ledger.state.disks["A"] for node in others.values()))
             another.crash()
-            # Make the copy of B the leader. A would reject the copy of C just by the ID of its data
-            # directory, so the comparison of logs would not be tested.
+            # Make the copy of B the leader, to test that A detects the diverged log. If the copy of
+            # C were the leader, A would reject it earlier, because of its data directory ID.
             if others["C"].leads:
                 others["C"].engine().transfer_leadership("B", lambda _: None)
             world.until(
@@ -461,10 +480,11 @@ def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
 
 @schedule(guards={"compare_newer": "serves-without"})
 def old_copies_meet_a_member_whose_disk_is_newer_than_they_know(world: World) -> Findings:
-    """A and B are restored from copies made before C rejoined, so they do not know C's disk ID.
+    """Nodes A and B are restored from old copies of their disks, and then connect to node C.
 
-    The test uses a separate simulated cluster and ignores its invariant checks, which assume that
-    disks never lose data.
+    C has rejoined with a new disk since the copies were made, so A and B do not recognize that
+    disk. The test runs in a separate simulated cluster whose invariant checks are ignored, because
+    those checks assume that disks never lose data.
     """
     with World(settings=world.settings) as apart:
         return _old_copies_meet_a_newer_disk(apart)
@@ -499,8 +519,10 @@ def _acknowledged(world: World, peer: str) -> int:
 
 @schedule(size=5)
 def what_a_disk_has_lost_is_not_counted(world: World) -> Findings:
-    """B acknowledges a write, and then restarts from an old copy without it. When C acknowledges
-    the write too, the leader must not count B towards the quorum.
+    """An acknowledgement must stop counting once the follower has lost the entry.
+
+    In a five-node cluster, B acknowledges a write, and is then restored from an older copy of its
+    disk. When C acknowledges the write too, the leader must not commit it.
     """
     world.boot("A")
     copy, before = world["B"].disk.clone(), world["A"].log.last_index

@@ -38,7 +38,10 @@ def says_it_is_whole(world: World, name: str) -> bool:
 
 @schedule(settings=SCRUBBED)
 def rot_that_the_page_cache_hides_is_healed(world: World) -> Findings:
-    """Two nodes have disk corruption that the page cache hides, and then all nodes lose power."""
+    """Nodes must find and repair disk corruption even while the page cache holds correct data.
+
+    Two nodes have such corruption. After a power loss clears the page cache, all nodes must start.
+    """
     world.boot("A")
     write_all(world, 30)
     world["B"].post(world["B"].ledger.snapshot)
@@ -55,7 +58,9 @@ def rot_that_the_page_cache_hides_is_healed(world: World) -> Findings:
 
 @schedule(settings=SCRUBBED)
 def a_healed_file_is_read_back(world: World) -> Findings:
-    """The snapshot that replaces a corrupt snapshot is also corrupt."""
+    """A node must verify a repaired file before it reports success. In this test, the snapshot that
+    replaces a corrupt snapshot is corrupt too.
+    """
     world.boot("A")
     write_all(world, 30)
     world["B"].post(world["B"].ledger.snapshot)
@@ -101,7 +106,7 @@ def a_healed_log_has_the_own_vote(world: World) -> Findings:
 
 @schedule()
 def two_damaged_directories_are_not_both_set_aside(world: World) -> Findings:
-    """C must not quarantine its corrupt data while B is rejoining after doing the same."""
+    """Two nodes have corrupt data, and only one at a time may discard its data to rejoin."""
     world.boot("A")
     write_all(world, 30)
     world.until(world.converged)

@@ -212,8 +212,9 @@ def a_write_of_the_same_turn_goes_before_a_hand_over(world: World) -> Findings:
 def writes_in_flight_are_answered_before_a_hand_over(world: World) -> Findings:
     """A leadership transfer waits for pending writes to commit, but not indefinitely.
 
-    A cannot hear C, so a commit needs A's own disk. That disk is slow in the first transfer, and
-    hangs in the second.
+    Leader A receives no messages from C, so each commit depends on A's own disk. In the first
+    transfer that disk is slow, and the write must commit. In the second transfer the disk hangs,
+    and the transfer must proceed anyway.
     """
     world.boot("A")
     world.network.cut("C", "A")
@@ -269,7 +270,9 @@ def leadership_is_not_handed_to_who_has_gone_silent(world: World) -> Findings:
 
 @schedule(seeds=(0, 1, 2))
 def a_hand_over_of_long_ago_deposes_nobody(world: World) -> Findings:
-    """B is paused during a leadership transfer, and must ignore the transfer a minute later."""
+    """The target of a leadership transfer is paused for a minute. When it resumes, it must ignore
+    the outdated transfer request.
+    """
     world.boot("A")
     world.run(0.1)
     world.transfer("A", "B")
@@ -433,8 +436,10 @@ ALONE = replace(PLAIN, delay=(0.02, 0.02), flow=replace(PLAIN.flow, append_bytes
 
 @schedule(settings=ALONE)
 def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
-    """A's entry from an old term reaches a majority without an entry of A's current term. Another
-    leader then overwrites it (Raft paper, figure 8).
+    """An entry from an old term must not be committed just because a majority stores it.
+
+    Leader A replicates such an entry to a majority, without replicating any entry of its current
+    term. Another leader then overwrites the entry (Raft paper, figure 8).
     """
     world.boot("A")
     index = world["A"].log.last_index + 1

@@ -45,8 +45,8 @@ from kvraft_chaos.simulation.world import World
 
 ATTACH_MS = 1_500
 ATTENDED = replace(REPLICA, bounds=Bounds(ApplyLimits(attach_ms=ATTACH_MS)))
-"""Settings with a short timeout for a client to confirm that it still wants a lock that it has
-requested or been granted.
+"""Settings that shorten the time within which a client must confirm a granted lock, or renew a
+waiting lock request.
 """
 SHARED = LockMode.SHARED
 

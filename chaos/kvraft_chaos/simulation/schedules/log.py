@@ -121,7 +121,7 @@ def stale_ack_is_dropped(world: World) -> Findings:
     world.lead("E")
     world.heal("E")
     world.until(lambda: world["A"].term == world["B"].term == world["E"].term)
-    world.run(0.5)  # E's log overwrites the old writes on A and B.
+    world.run(0.5)  # Let leader E overwrite the uncommitted writes in the logs of A and B.
     world.crash("E")
     world.hold_timers("B", "C", "D")
     for name in "CD":
@@ -315,7 +315,8 @@ def a_node_alone_has_what_it_committed(world: World) -> Findings:
     write_many(world, "A", 17)
     world.run(0.2)
     status = world["C"].engine().status
-    while status().snapshot_index == status().applied_index:  # The log must add to the snapshot.
+    # Write until C has applied at least one entry that is not in its snapshot.
+    while status().snapshot_index == status().applied_index:
         write_many(world, "A", 1, pause=0.2)
     expected = world["C"].applied
     world.crash(*world.names)
@@ -555,8 +556,10 @@ def a_snapshot_being_sent_stays_readable(world: World) -> Findings:
 
 @schedule(settings=replace(FEW_CHUNKS, tick_delay=0.01))
 def a_snapshot_is_replaced_while_it_is_loaded(world: World) -> Findings:
-    """While C slowly loads A's snapshot, B becomes leader and catches C up from its log. C then
-    takes its own snapshot.
+    """A follower must survive if a snapshot is replaced while the follower is still loading it.
+
+    C slowly loads a snapshot from leader A. Before C has finished, B becomes leader and brings C up
+    to date with log entries. C then takes a snapshot of its own.
     """
     world.boot("A")
     fall_behind(world, "C")
@@ -573,8 +576,10 @@ def a_snapshot_is_replaced_while_it_is_loaded(world: World) -> Findings:
 
 @schedule(settings=replace(FEW_CHUNKS, tick_delay=0.02), seeds=(0, 1, 2))
 def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Findings:
-    """C receives A's snapshot while its disk is busy, and meanwhile catches up from the next
-    leader's log. The outdated snapshot must not replace a newer one.
+    """A snapshot whose installation is delayed must not replace a newer snapshot.
+
+    C receives a snapshot from leader A, but C's disk is too busy to store it. In the meantime, B
+    becomes leader and brings C up to date with log entries.
     """
     world.boot("A")
     write_all(world, 30)
@@ -602,7 +607,9 @@ def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Fi
 
 @schedule(settings=FEW_CHUNKS, seeds=(0, 1, 2))
 def blocks_do_not_wait_for_the_loop(world: World) -> Findings:
-    """The snapshot writer thread runs far ahead of its completion callbacks on the event loop."""
+    """Snapshots must succeed even if the writer thread finishes many blocks before the event loop
+    runs their completion callbacks.
+    """
     world.boot("A")
     write_all(world, 300)
     world["A"].speed.task = (0.001, 0.05)

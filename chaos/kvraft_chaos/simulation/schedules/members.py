@@ -94,7 +94,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.until(lambda: "E" in _voters(world, "A"), SETTLE_S)
     for name in "BCD":
         world.reset("A", name)
-    # Partition the cluster so that the log entry that promotes E reaches only E.
+    # Partition A and E from the other nodes, so that only they have the entry that makes E a voter.
     _split(world, "AE", "BCD")
     world.hold_timers("C", "D")
     world.until(lambda: world["B"].leads)
@@ -103,7 +103,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.cut("B", "D")
     world.release_timers()
     world.run(0.25)
-    # If the leader accepted this removal, B and C would be a majority of the remaining voters.
+    # Ask the new leader B to remove A. If B wrongly accepted, B and C alone would be a majority.
     cluster.remove("B", "A")
     world.write("B")
     world.run(0.2)
@@ -161,7 +161,9 @@ def a_disk_that_comes_back_is_a_change_too(world: World) -> Findings:
 @schedule(size=5, settings=REAL)
 def a_disk_comes_back_during_a_change(world: World) -> Findings:
     cluster = _begin(world, "ABCDE")
-    write = world.write("A")  # The leader proposes nothing while a term's first entry is in flight.
+    # Commit one write first, because a new leader proposes nothing else until the first entry of
+    # its term is committed.
+    write = world.write("A")
     world.until(lambda: write.acknowledged)
     world.wipe("E")
     world["E"].rejoin = True
@@ -499,8 +501,8 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     world.until(lambda: world.network.dialled("A", "B") == new)
     late = encode(Moved(process(world, "A").engine.term, "B", old))
     world.heal()
-    # Deliver the message with B's old address repeatedly while the leader is dialing, because B and
-    # C keep announcing the new address.
+    # While the leader is dialing B, keep telling it B's old address. A single message is not
+    # enough, because B and C keep announcing the new address.
     for _ in range(100):
         leader.post(lambda: leader.engine().on_message("C", late))
         world.run(0.001)
@@ -510,7 +512,11 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
 
 @schedule(size=5, settings=REAL)
 def all_members_move_while_they_are_stopped(world: World) -> Findings:
-    """All members move. A, B and C know each other's new addresses; D and E know one each."""
+    """The cluster must recover after all members have restarted at new addresses.
+
+    A, B and C are configured with each other's new addresses. D and E each know the new address of
+    only one other member.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABCDE")
@@ -526,7 +532,9 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def all_members_move_and_join_by_an_alias(world: World) -> Findings:
-    """The leader reaches a member through an alias instead of the member's announced address."""
+    """The cluster must recover if all members restart at new addresses, and reach each other
+    through host name aliases.
+    """
     cluster = _begin(world, "ABC")
     world.crash(*"ABC")
     at = {name: cluster.new_address(name) for name in "ABC"}
@@ -539,7 +547,9 @@ def all_members_move_and_join_by_an_alias(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
-    """A leader without a configured address announces the address recorded for it in the log."""
+    """If a leader has no address in its own configuration, it must give joining nodes the address
+    that the Raft log records for it.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     world.lead("D")

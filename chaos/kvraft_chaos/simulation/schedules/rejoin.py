@@ -77,9 +77,11 @@ def a_lost_disk_comes_back_and_then_the_others_fail_in_turn(world: World) -> Fin
 
 
 def write_without_the_third(world: World, first: str, joining: str) -> Findings:
-    """Crash the third member as soon as the cluster has recorded the joining node's new data
-    directory. Then write, cut the power of the two remaining nodes, and check that they recover
-    without the third member.
+    """Check that a node that has just rejoined can form a quorum with one other node.
+
+    As soon as the node `joining` has rejoined, crash the member that is neither `first` nor
+    `joining`. Then commit a write, cut the power of the two running nodes, and restart them. They
+    must elect a leader and keep the write.
     """
     before = world[first].ledger.state.disks[joining]
     world.until(lambda: world[first].ledger.state.disks[joining] != before)
@@ -111,8 +113,10 @@ def who_has_a_new_disk_votes_after_a_power_loss(world: World) -> Findings:
 
 @schedule()
 def an_old_ack_is_read_while_the_node_rejoins(world: World) -> Findings:
-    """B's acknowledgement reaches the leader and commits a write after B has lost its disk. The
-    write must survive, although C does not have it yet.
+    """A write must survive if the follower that acknowledged it loses its disk.
+
+    B stores the write and loses its disk while its acknowledgement is in flight. The leader then
+    commits the write, although C does not have it, so only the leader's copy remains.
     """
     world.boot("A")
     world.cut_off("C", reset=True)
@@ -165,8 +169,9 @@ def a_rejoining_node_does_not_vote_again_in_the_term(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "stale-read"})
 def echoes_of_a_rejoining_node_serve_no_stale_read(world: World) -> Findings:
-    """A does not know that B and C have deposed it. B then rejoins with an empty disk and reaches A
-    first, but must not confirm A's leadership for a read.
+    """A node that is rejoining with an empty disk must not help a deposed leader to serve reads.
+
+    B and C elect a new leader without A noticing. B then loses its disk, and connects to A first.
     """
     world.boot("A")
     world.write("A", "old")
@@ -192,7 +197,11 @@ def echoes_of_a_rejoining_node_serve_no_stale_read(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "lost"})
 def the_vote_of_a_rejoining_node_elects_nobody(world: World) -> Findings:
-    """A write exists only on A and on B's lost disk, so the rejoining B must not vote for C."""
+    """A node must not vote while it is rejoining with an empty disk.
+
+    A and B commit a write without C. B then loses its disk, and A crashes. If B voted for C, the
+    write would be lost.
+    """
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -231,8 +240,10 @@ def killed_while_rejoining_and_started_without_the_flag(world: World) -> Finding
 
 @schedule()
 def who_has_not_heard_of_a_new_disk_votes_for_it(world: World) -> Findings:
-    """B has stored the entry that registers C's new disk, but does not know that it is committed.
-    When A crashes, B must still vote for C.
+    """A node must vote for a rejoined peer even if it does not know that the rejoin is committed.
+
+    C rejoins with a new disk. B stores the log entry for the rejoin, but misses its commit. When
+    leader A crashes, B must vote for C.
     """
     world.boot("A")
     world.write("A")
@@ -252,8 +263,10 @@ def who_has_not_heard_of_a_new_disk_votes_for_it(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "elected-with-a-replaced-disk"})
 def a_replaced_disk_elects_nobody(world: World) -> Findings:
-    """A and B have stored an entry that replaces C's disk ID. When A crashes, votes from C's old
-    disk must not count.
+    """A node's vote must not count once the log says that its disk has been replaced.
+
+    A and B store an entry that registers a new disk for C, and A crashes. C still runs on its old
+    disk, so B and C must not elect a leader.
     """
     world.boot("A")
     world.write("A")
@@ -270,8 +283,8 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
         return sum(world[name].engine().status().counters["terms_led"] for name in "BC")
 
     before = terms_led()
-    # Check whether any node was leader at any time during this wait, because a wrongly elected
-    # leader steps down as soon as it applies the pending entry.
+    # Detect even a brief leadership during this wait. A wrongly elected leader would step down as
+    # soon as it applied the entry that replaces C's disk.
     world.run(5.0)
     has_led = terms_led() > before
     return findings(elected_with_a_replaced_disk=has_led, refused=outcome.failure)
@@ -279,8 +292,9 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
 
 @schedule()
 def what_an_outsider_says_of_its_log_stops_no_leader(world: World) -> Findings:
-    """A rejoining node that reports an impossible log position must not stop the leader. Such a
-    node may have followed the leader of a copied cluster in the same term.
+    """The leader must not crash if a rejoining node claims to have a longer log than the leader.
+
+    This can happen if the node previously followed the leader of a copied cluster in the same term.
     """
     world.boot("A")
     world.crash("C")
@@ -376,7 +390,11 @@ def a_wiped_disk_without_the_flag_is_refused_by_every_peer(world: World) -> Find
 
 @schedule(guards={"disk_identity+hear_all": "leader-completeness"})
 def a_wiped_disk_without_the_flag_elects_nobody(world: World) -> Findings:
-    """A write exists only on A and on B's lost disk, so an empty B must not help to elect C."""
+    """A node that starts with an empty disk and without `--rejoin` must not vote.
+
+    A and B commit a write without C. B then loses its disk, and A crashes. If B voted for C, the
+    write would be lost.
+    """
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -522,8 +540,10 @@ def a_cluster_waits_for_its_last_node(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def an_upgrade_lets_no_disk_in(world: World) -> Findings:
-    """C returns with a newer release and an empty disk. Recording its version must not register its
-    disk ID before C asks to rejoin.
+    """An upgrade must not let a node with an empty disk bypass the rejoin procedure.
+
+    C restarts with a newer release and an empty disk. When the leader records C's new version, it
+    must not also register the new disk, because C has not asked to rejoin yet.
     """
     world["C"].command_version = FIRST_VERSION
     world.boot("A")

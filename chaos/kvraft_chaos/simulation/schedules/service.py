@@ -45,7 +45,8 @@ def an_own_snapshot_waits_for_that_of_the_leader(world: World) -> Findings:
         world.run(0.002)
     fall_behind(world, "C")
     node = world["C"]
-    # Slow the disk, so that there is time to start a second snapshot.
+    # Slow C's disk, so that C can be asked for its own snapshot while it is installing the
+    # leader's.
     node.speed.task = (0.03, 0.03)
     arrived = arrivals(world, "A", "C")
     node.start()
@@ -71,8 +72,8 @@ def is_last(chunk: SnapshotChunk) -> bool:
 
 @schedule(settings=replace(FEW_CHUNKS, replica=True))
 def a_node_without_memory_for_two_states_starts_again(world: World) -> Findings:
-    """C lacks the memory to load the leader's snapshot next to its own state, so it restarts and
-    loads the snapshot at startup.
+    """Follower C has too little memory to hold both its current state and the leader's snapshot. It
+    must restart itself, and load the snapshot at startup.
     """
     world.boot("A")
     for number in range(300):
