@@ -64,7 +64,7 @@ def test_a_library_that_ignores_the_journal_is_refused(monkeypatch):
         return SimpleNamespace(_methodToID={"entry_v0": 0})
 
     monkeypatch.setattr("kvraft.consensus.log.syncobj._Machine", build)
-    with pytest.raises(UntestedLibraryError, match="did not use kvraft's journal"):
+    with pytest.raises(UntestedLibraryError, match="did not use kvraft's log"):
         Raw(monkeypatch)
 
 

@@ -51,7 +51,7 @@ def test_no_system_call_a_tick_and_the_module_is_as_before(monkeypatch):
     raw = Raw(monkeypatch)
     assert library.createPoller is before
     assert isinstance(raw.core._machine._poller, NoPoller)
-    with pytest.raises(UntestedLibraryError, match="polls the descriptor 7"):
+    with pytest.raises(UntestedLibraryError, match="descriptor 7"):
         raw.core._machine._poller.subscribe(7, None, 1)
 
 

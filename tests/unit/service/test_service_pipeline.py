@@ -199,7 +199,7 @@ async def test_a_reused_id_ends_the_stream(node: ScriptedNode, pipe: Pipe) -> No
     failed = await pipe.end()
     assert failed.code is grpc.StatusCode.INVALID_ARGUMENT
     assert failed.metadata["outcome"] == "NOT_APPLIED"
-    assert "the ID 1 is in use" in failed.message
+    assert "ID 1 is already in use" in failed.message
     assert len(node.submitted) == 2
 
 

@@ -27,7 +27,7 @@ BAD = {
         INVALID,
         "calls: must be 1 to 1024, got 1025",
     ),
-    "one id twice": (message(put(1), put(2), put(1)), INVALID, "the ID 1 is in use"),
+    "one id twice": (message(put(1), put(2), put(1)), INVALID, "ID 1 is already in use"),
     "too many bytes": (message(put(1, bytes(5 << 20))), EXHAUSTED, "larger than max"),
 }
 
