@@ -11,9 +11,8 @@ from kvraft_client.environment import boot_time
 
 _LOG = logging.getLogger("kvraft_client")
 STARTUP_S = 10.0
-"""Maximum seconds for which a background thread in uWSGI's master waits until the first workers
-have been forked. The wait is limited because the application may be waiting for that thread during
-import, which would delay the fork forever.
+"""Maximum seconds that a background thread waits for uWSGI's master process to fork its first
+workers. Without this limit, an application that waits for the thread during startup would deadlock.
 """
 POLL_S = 0.1
 
@@ -36,11 +35,10 @@ def is_uwsgi_master() -> bool:
 
 
 def wait_for_first_workers() -> None:
-    """Delay a background thread in uWSGI's master until the first workers have been forked.
+    """In uWSGI's master process, block a background thread until the first workers are forked.
 
-    A scheduler that is started at import would otherwise connect during those forks. Fork hooks
-    would not help, because the import lock of a module that the thread is loading stays held in the
-    worker.
+    This keeps the thread from connecting or importing a module during a fork. A worker that is
+    forked during an import inherits a locked import lock, even if fork hooks are enabled.
     """
     if not is_uwsgi_master() or not threading.current_thread().daemon:
         return

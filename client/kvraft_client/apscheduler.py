@@ -39,8 +39,8 @@ from kvraft_client.schedules import Schedule
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
 
 LOOP_ALIVE_S = 0.25
-"""The asyncio executor takes a due job only if its event loop has run a callback within this time.
-Otherwise the loop may be blocked, and the job is left to other processes.
+"""The event loop counts as blocked if it has not responded for this many seconds. While the loop is
+blocked, the asyncio executor leaves due jobs to other processes.
 """
 
 _CHANGES = {
@@ -152,17 +152,18 @@ class OnceExecutor(BaseExecutor):
         self._pool.shutdown(wait)
 
     def submit_job(self, job: Any, run_times: list[datetime]) -> None:
-        """Accept a job that is due locally. APScheduler calls this method.
+        """Accept a job that this process's scheduler considers due. APScheduler calls this method.
 
-        The job's record in the store decides when and in which process the job runs.
+        The job does not necessarily run here. The schedule in the store determines when the job
+        runs, and in which process.
 
         Args:
             job: The job.
             run_times: The fire times that the local scheduler considers due.
 
         Raises:
-            InvalidRequest: The job needs an ID, or is a coroutine that this executor cannot await.
-                The scheduler logs the error.
+            InvalidRequest: The job needs an explicit ID, or is a coroutine that this executor
+                cannot await. The scheduler logs the error.
         """
         self._check(job)
         now, last = datetime.now(UTC), run_times[-1]
@@ -184,7 +185,8 @@ class OnceExecutor(BaseExecutor):
 
     def _on_job_event(self, event: Any) -> None:
         change, key = _CHANGES[event.code], (event.jobstore, event.job_id)
-        if self._scheduler.running:  # jobs added before the start are loaded at the start
+        # Ignore job events until the scheduler starts, because all jobs are loaded at that point.
+        if self._scheduler.running:
             is_gone = change is Change.REMOVED
             self._notify(change, key, None if is_gone else self._scheduler.get_job(key[1], key[0]))
 
@@ -201,8 +203,8 @@ class OnceExecutor(BaseExecutor):
             self._send(Notice(change, now, key))
         else:
             at = job.next_run_time
-            # A job without a next run time is either paused or finished. It counts as finished only
-            # if it was just added or run, and its trigger has no further fire time.
+            # Both paused and finished jobs have no next run time. Treat such a job as finished only
+            # if it was just added or run and its trigger will never fire again.
             is_new = change in (Change.ADDED, Change.SEEN)
             has_ended = is_new and not (at or job.trigger.get_next_fire_time(None, now))
             self._send(Notice(change, now, key, job, at, is_final=has_ended))
@@ -337,7 +339,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         name_of(job)
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """Internal: return whether the event loop responds and the job can start.
+        """Internal: return whether a job can start now, which requires a responsive event loop.
 
         Args:
             job: The job that is due.

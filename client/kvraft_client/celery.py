@@ -53,8 +53,8 @@ class Scheduler(beat.Scheduler):
         self._roster = Roster(self._records, app.now())
         self._renewed_at = -inf
         self._built_in: set[str] = set()
-        """Names of Celery's built-in entries, such as the result cleanup. As in Celery's own
-        scheduler, their first run is computed from the start of this process.
+        """Names of Celery's built-in schedule entries, such as the result cleanup. Their first run
+        is scheduled relative to the start of this process, as in Celery's default scheduler.
         """
         self._send_error: Exception | None = None
         super().__init__(app, *given, **named)
@@ -95,8 +95,8 @@ class Scheduler(beat.Scheduler):
     def close(self) -> None:
         """Record in the store that this beat process has stopped, waiting at most 3 s."""
         if self._renewed_at > -inf and not self._records.is_unavailable:
-            # Do this only once: Celery calls `close` twice, and one call comes from a signal
-            # handler.
+            # Record the shutdown only once, although Celery calls `close` twice (once from a signal
+            # handler).
             self._renewed_at = -inf
             leave = partial(self._roster.renew, self.app.now(), is_closing=True)
             wait([in_background(leave)], WAIT_S)
@@ -119,9 +119,7 @@ class Scheduler(beat.Scheduler):
             raise
 
     def _declare(self) -> None:
-        """Register this process's new entries in the store, and renew the registrations
-        periodically.
-        """
+        """Register this process's schedule entries in the store, and renew them periodically."""
         now, declared = self.app.now(), self._roster.declared
         for name in declared.keys() - self.schedule.keys():
             del declared[name]
@@ -129,8 +127,8 @@ class Scheduler(beat.Scheduler):
             self._roster.renew(now)
             self._renewed_at = now.timestamp()
             for name, entry in self.schedule.items():
-                # A last run time in the future was written by a machine with a wrong clock. Reload
-                # the entry, because an operator may have deleted the wrong time.
+                # A last run time in the future comes from a machine with a wrong clock. Reload it
+                # from the store, in case an operator has since deleted the bad value.
                 if entry.last_run_at.timestamp() > now.timestamp() + CLOCKS_S:
                     self._roster.declared.pop(name, None)
         for name in self.schedule.keys() - self._roster.declared.keys() - self._built_in:
@@ -163,7 +161,7 @@ class Scheduler(beat.Scheduler):
         try:
             is_due, next_s = self.is_due(entry)
             now = entry.default_now()
-            # Some schedules are due again immediately after a run, so limit their rate.
+            # If the schedule would be due again immediately after this run, limit its rate.
             if is_due and entry.schedule.is_due(now)[0]:
                 return _pace(entry, now, next_s or 0)
         except Exception:  # noqa: BLE001 - a faulty schedule must not stop the other entries
@@ -174,9 +172,8 @@ class Scheduler(beat.Scheduler):
     def _connect(self, connections: ExitStack) -> Any:
         """Return a producer on a new broker connection, or None if the broker is unreachable.
 
-        A process that cannot reach the broker must leave due tasks to other beat processes. The
-        check uses a new connection, because an old connection can appear open after the broker has
-        failed.
+        An existing connection is not reused, because it can appear open after the broker has
+        failed. This process would then reserve due tasks that it cannot send.
         """
         connection = self.connection  # reuse the object, which remembers the working broker URL
         connections.callback(connection.release)
@@ -199,12 +196,14 @@ class Scheduler(beat.Scheduler):
 
 
 def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
-    """Limit the rate of a schedule entry that is due again immediately after each run.
+    """Rate-limit a schedule entry that Celery reports as due again immediately after each run.
 
-    Return whether to send the task now, and the seconds until the next check. A custom schedule is
-    sent every `pause_s` seconds, and a crontab once per matching minute. Without this limit, a
-    crontab task would be sent continuously during the repeated hour at the end of daylight saving
-    time.
+    This happens to a crontab during the repeated hour at the end of daylight saving time. A crontab
+    is limited to one run per matching minute, and any other schedule to one run every `pause_s`
+    seconds.
+
+    Returns:
+        Whether to send the task now, and the seconds until the next check.
     """
     since_s, schedule = now.timestamp() - entry.last_run_at.timestamp(), entry.schedule
     if not isinstance(schedule, crontab):

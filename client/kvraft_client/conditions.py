@@ -231,8 +231,8 @@ class Place(Generic[Operand]):
 
 
 NO_ZERO = "a version or revision is never 0, not even for an absent key: write "
-"""The first part of the warning for code that compares a version or revision with 0. Users of etcd
-expect an absent key to have version 0, but in kvraft `!= 0` is true for an absent key.
+"""The start of the warning for a condition that compares a version or revision with 0. Unlike in
+etcd, an absent key does not have version 0.
 """
 _FROM_ONE = frozenset({Target.VERSION, Target.MOD_REVISION, Target.CREATE_REVISION})
 
@@ -251,9 +251,8 @@ def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ..
 
 _ORDERS = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator.BETWEEN})
 _DIGITS = 3
-"""The client warns that numbers are being compared as text only if the operand has at most this
-many digits. Longer operands are often years, dates or fixed-width IDs, which compare correctly as
-text.
+"""A byte comparison with a number of at most this many digits causes a warning, because "9" sorts
+after "10". Longer numbers are often years or fixed-width IDs, which sort correctly.
 """
 
 
@@ -423,9 +422,7 @@ def _bytes(given: object) -> bytes:
 
 
 def _value(given: object) -> bytes:
-    """Encode the operand of a `value` comparison. For None or a number, raise a TypeError that
-    suggests the right condition.
-    """
+    """Encode the right side of a `value(key)` comparison. Raises TypeError for None or a number."""
     if given is None:
         raise TypeError(
             "a stored value is never None: to test for an absent key, write ~exists(key)"

@@ -33,8 +33,8 @@ class ChannelHealth:
             self._lost()
 
     def stream_ended(self, error: grpc.RpcError) -> None:
-        """Record that the stream for multiplexed calls has closed. This counts as a connection
-        failure, unless the node closed the stream because it does not support multiplexing.
+        """Record a closed gRPC stream as a connection failure, unless its status is
+        UNIMPLEMENTED.
         """
         if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
             self._lost()

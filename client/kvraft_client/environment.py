@@ -30,11 +30,11 @@ _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTO
 boot_time: Callable[[], float] = (
     time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
-"""Returns seconds on a monotonic clock that keeps running while the machine is suspended, where
-available.
+"""A monotonic clock in seconds that includes time during which the machine was suspended, if the
+platform has such a clock.
 
-`time.monotonic` stops during suspend on Linux and macOS, so a process could wake up and trust a
-lease that expired hours ago. macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC keeps running.
+`time.monotonic` excludes that time, so after a suspend an expired lease would still appear valid.
+Linux uses CLOCK_BOOTTIME here, and macOS uses CLOCK_MONOTONIC.
 """
 
 
@@ -76,9 +76,8 @@ _NAME_CHARACTERS = 16
 """Maximum number of characters of the task or thread name in a lock owner's ID."""
 
 _current: ContextVar[tuple[ref[Any], int, bytes] | None] = ContextVar("kvraft_owner", default=None)
-"""Caches the lock owner ID of the current task or thread. Child tasks and forked processes inherit
-this variable but need their own ID, so the cache also records the task or thread and the process
-ID.
+"""Caches the lock owner ID of the current task or thread. The ID is stored with its task or thread
+and its PID, so that a child task or forked process does not reuse its parent's ID.
 """
 
 
@@ -111,7 +110,7 @@ def _ascii(text: str, characters: int) -> str:
 
 
 THREADS_OF_A_CALL = 3
-"""The number of threads that a call's stream may need: one for this package and two for gRPC."""
+"""The number of threads that a streaming gRPC call needs: one in this package and two in gRPC."""
 NO_THREAD = (
     "this process can start no more threads: raise its limit (ulimit -u, TasksMax= of a service, "
     "pids.max of a container)"
@@ -127,7 +126,8 @@ def check_room(threads: int = THREADS_OF_A_CALL) -> None:
             ended.release()
 
     started = 0
-    gate.acquire()  # Keep the test threads blocked, so that all of them exist at the same time.
+    # Block each new thread until all have started, to test that they can run at the same time.
+    gate.acquire()
     try:
         for _ in range(threads):
             _thread.start_new_thread(wait, ())
@@ -155,8 +155,8 @@ def check_room_for_grpc() -> None:
 
 _INIT = "grpc.experimental.gevent"
 _QUEUE = queue.SimpleQueue
-"""The `SimpleQueue` class as it was when this module was imported. If gevent patches the class
-later, this package's threads and gevent's greenlets can no longer pass items to each other.
+"""The `SimpleQueue` class at import time. It is saved to detect whether gevent has patched the
+class since then, which would break communication between this package's threads and greenlets.
 """
 
 
@@ -235,11 +235,12 @@ class SnapshotFile:
         if os.fspath(path).endswith(os.sep):
             raise InvalidRequest(f"cannot write {path}: the path names a directory, not a file")
         if not self.path.name or (self.path.exists() and not self.path.is_file()):
-            # Refuse special files, because the final rename would replace a device such as
-            # /dev/null with the backup.
+            # The path must be a regular file. Otherwise, renaming the finished backup to this path
+            # could replace a device such as /dev/null.
             raise InvalidRequest(f"cannot write {self.path}: it exists and is not an ordinary file")
-        # Use a unique name, so that concurrent backups do not mix. Resolve symbolic links first,
-        # because the rename would otherwise replace the link instead of its target.
+        # Resolve symbolic links, so that the backup replaces the link's target rather than the
+        # link. The temporary file gets a random name, so that concurrent backups do not share a
+        # file.
         self._target = Path(os.path.realpath(path))
         name = f"{self._target.name}.{secrets.token_hex(4)}.partial"
         self._partial = self._target.with_name(name)
@@ -293,7 +294,7 @@ class SnapshotFile:
 
     @contextmanager
     def _naming_the_file(self) -> Iterator[None]:
-        """Add the file name to I/O errors, such as a full disk."""
+        """Add the backup's file name to any OSError that is raised in the `with` block."""
         try:
             yield
         except OSError as error:
@@ -318,7 +319,9 @@ class SnapshotStream:
         self._total = 0
 
     def restart(self) -> None:
-        """Fail if part of a snapshot was already written, because a retry cannot overwrite it."""
+        """Raise Unavailable if a download is retried after data was already written to the
+        stream.
+        """
         if self._info.size_bytes:
             raise Unavailable(f"{self._broken_off()}; save it again")
 

@@ -34,9 +34,7 @@ class Fence(_Pair):
     """
 
     cluster_id: int = 0
-    """The ID of the cluster that issued the token, or 0 if unknown. This attribute is not part of
-    the `(lock, token)` tuple.
-    """
+    """The ID of the cluster that issued the fencing token, or 0 if unknown."""
 
     def of(self, cluster_id: int) -> Self:
         """Internal: set `cluster_id`.
@@ -54,9 +52,7 @@ class Fencing(Protocol):
 
     @property
     def fences(self) -> tuple[Fence, ...]:
-        """A `(name, token)` pair for each held lock. Raises LockLost if the lock is no longer
-        held.
-        """
+        """The held locks as `(name, fencing token)` pairs. Raises LockLost if they were lost."""
 
     def stale(self) -> None:
         """Record that the store rejected the lock's fencing token."""
@@ -98,8 +94,9 @@ def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
 
 
 def tell_stale(fence: FenceLike | None) -> None:
-    """Mark a lock as lost after the store rejected its fencing token. Does nothing if the write
-    passed several locks, because the client cannot tell which token was rejected.
+    """Mark a lock as lost after the store rejected a write with its fencing token.
+
+    If the write carried several tokens, no lock is marked, because the rejected token is unknown.
     """
     parts = _parts(fence)
     if len(parts) == 1 and isinstance(parts[0], Fencing):

@@ -1,13 +1,17 @@
 """Prevents a forked process from using its parent's clients.
 
-Request IDs are sequence numbers within a client's session, so two processes that shared a client
-would give different mutations the same request ID. In addition, gRPC hangs or crashes in the child
-if any thread was inside gRPC during the fork (src/core/lib/surface/fork_posix.cc). The parent must
-therefore be disconnected when it forks.
+A fork causes two problems:
 
-`os.fork` runs Python's fork hooks, which briefly disconnect the parent's clients. A fork from C
-code, as in uWSGI, runs no hooks. In that case, the child detects the fork by its changed process ID
-(`detect_fork`). uWSGI's master process also disconnects after every call (`_uwsgi`).
+- If parent and child shared a client session, they would use the same request IDs for different
+  writes.
+- gRPC hangs or crashes in the child if any thread was inside gRPC during the fork
+  (src/core/lib/surface/fork_posix.cc).
+
+Fork hooks therefore disconnect the parent's clients during `os.fork`, and disable the inherited
+clients in the child.
+
+A fork from C code, as in uWSGI, runs no hooks. The child then detects the fork by its changed
+process ID, and uWSGI's master process stays safe by disconnecting after every call.
 """
 
 import os
@@ -29,8 +33,9 @@ class Inherited(Protocol):
         """Let calls continue in the parent after a fork."""
 
     def disown(self) -> bool:
-        """Make the object unusable in a forked child. Return whether the parent had an open
-        connection.
+        """Disable this object in the child process after a fork.
+
+        Return whether the object had an open connection at the time of the fork.
         """
 
 
@@ -46,8 +51,8 @@ class _Forks:
         self._left: list[Inherited] = []
 
     def _lock(self) -> threading.RLock:
-        """Return a lock specific to this process ID, because the parent's lock may have been held
-        during the fork.
+        """Return this process's mutex. A forked child gets a new mutex, because the inherited one
+        may be locked forever.
         """
         return self._locks.setdefault(os.getpid(), threading.RLock())
 
@@ -87,8 +92,9 @@ if hasattr(os, "register_at_fork"):  # Windows has no fork.
 
 
 def detect_fork() -> None:
-    """Detect and handle a fork that ran no fork hooks. Call this before using any per-process
-    state.
+    """Reset inherited state if this process was forked without Python's fork hooks being run.
+
+    Call this function before using any per-process state.
     """
     if _forks.pid != os.getpid():
         _forks.in_child(ran_hooks=False)

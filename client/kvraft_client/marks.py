@@ -43,45 +43,51 @@ def names_of(marker: bytes) -> tuple[bytes, bytes]:
 
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """The stored state of one execution of a job or idempotent call. The executing process holds
-    the lock named `lock`, with the fencing token `token`.
+    """The stored state of one execution of a job or idempotent call.
+
+    While it runs, the executing process holds a lock. `lock` is the lock's name, and `token` is its
+    fencing token.
     """
 
     state: JobState | Literal["again"]
-    """The state of the run. "again" means that the next call runs the job again."""
+    """The state of the job's run. "again" means that the job may be retried by the next call."""
     token: int
     lock: str = ""
     """The name of the lock that the running process holds. If empty, the lock has the job's
     name.
     """
     run: int = 0
-    """A sequence number that distinguishes executions that were started under the same lock."""
+    """A sequence number that distinguishes the job runs that a process starts while holding one
+    lock.
+    """
     by: str = ""
     """The ID of the process, and of its task or thread, that started the run."""
     at: str = ""
     """The start time of the run, according to the clock of the process that started it."""
     request: str = ""
-    """A hash of the request."""
+    """A hash of the call's arguments, or of the HTTP request."""
     error: str = ""
     answer: Any = None
     lacks: str = ""
     """The reason why a completed run has no stored result."""
     fingerprint: str = ""
-    """A hash of the objects and secrets that make up the idempotency key. Release 0.3.0 neither
-    writes nor reads this field and the fields below.
+    """A hash of the objects in the idempotency key, and of any secret arguments. This field and the
+    following fields were added after release 0.3.0.
     """
     final_fingerprint: str = ""
-    """The hash of the idempotency key's objects after the function has finished. It differs from
-    `fingerprint` if the function changed one of those objects.
+    """A second hash of the objects in the idempotency key, set only if the idempotent function
+    modified those objects while it ran.
     """
     arguments: str = ""
-    """A hash that detects the reuse of an idempotency key for a different call. See the field of
-    the same name in `Digests`.
+    """A hash of the call's arguments that ignores the order of sets and the trailing zeros of
+    decimals.
     """
     answer_type: str = ""
-    """The class name of the result stored in `answer`, if the stored JSON is known to represent the
-    result completely. If the record also says that the result is missing (`lacks`), only a reader
-    that can rebuild this class may use the stored JSON.
+    """The class name of the stored result. It is set only if the result can be rebuilt from its
+    JSON without loss.
+
+    If `lacks` (the reason for a missing result) is also set, the JSON must not be returned as it
+    is. It may only be used to rebuild this class.
     """
 
     @property
@@ -136,19 +142,19 @@ def record_from(marker: Entry) -> RunRecord:
 
 
 class Digests(NamedTuple):
-    """Hashes of a call's arguments. If a call reuses an idempotency key, its hashes must match
-    those stored for the first call.
+    """Hashes of an idempotent call's key and arguments. A retry is accepted only if it matches the
+    hashes that were stored for the first call.
     """
 
     request: str = ""
-    """A hash of the request, as release 0.3.0 computes it."""
+    """A hash of the call's arguments or of the HTTP request, compatible with release 0.3.0."""
     fingerprint: str = ""
-    """A hash that distinguishes objects and secrets in the idempotency key that have the same text
-    form. May be empty.
+    """A hash of the objects in the idempotency key, and of any secret arguments. It tells apart
+    different objects that convert to the same text. Empty if the call has no such objects.
     """
     arguments: str = ""
-    """A second hash of the arguments. A repeated call is also accepted if only this hash matches,
-    because equal arguments can produce different `request` hashes.
+    """A hash of the call's arguments that ignores the order of sets and the trailing zeros of
+    decimals. A retry is accepted if either this hash or the `request` hash matches the first call.
     """
 
     def check(self, marker: bytes, recorded: RunRecord) -> None:
@@ -192,10 +198,10 @@ class Job:
 
     Attributes:
         name: The name of the job or function.
-        key: The key that identifies this run.
+        key: The idempotency key of this run.
         state: "running", "failed" or "crashed".
-        mark: The parsed run record, with the start time, the process and any error.
-        marker: The store entry that holds the run record.
+        mark: Details of the run: its start time, its process and any error.
+        marker: The raw key-value entry in which those details are stored.
     """
 
     name: bytes
@@ -222,20 +228,21 @@ class StillRunning(NotApplied):
 
 
 class Unfinished(KvraftError):
-    """A call with this idempotency key started but did not complete successfully, so the call may
-    have had an effect.
+    """An earlier call with this idempotency key failed or crashed, possibly after having an effect.
 
-    The failed call is not retried automatically. Check whether its side effects took place. If they
-    did, mark the call as done with `Runs.settle`. Otherwise, allow a new attempt with
-    `Runs.repeat`.
+    The call is not retried automatically. Check whether its side effects took place. If they did,
+    mark the call as done with `Runs.settle`. Otherwise, allow a new attempt with `Runs.repeat`.
     """
 
     outcome = Outcome.UNKNOWN
     reason = "UNFINISHED"
     state: JobState = "crashed"
-    """The state of the unfinished call. "failed" means that the call raised an exception, and
-    "crashed" means that its process died or lost its lock. "running" means that the call finished
-    in this process but the store has not confirmed the result, so call again to learn the outcome.
+    """Why the idempotent call is unfinished:
+
+    - "failed": the function raised an exception.
+    - "crashed": the process died or lost its lock.
+    - "running": the function returned, but the store has not confirmed that the result was saved.
+      Repeat the call to find out.
     """
 
 
@@ -271,8 +278,9 @@ MiB.
 
 
 def as_keep(keep: float | None) -> float | None:
-    """Validate `keep`, the time for which a result is stored. This is checked before the work
-    starts, so that the store does not reject the result afterwards.
+    """Validate the retention time of a result, in seconds.
+
+    Validating it early prevents the store from rejecting the result after the work is done.
     """
     keep_s = None if keep is None else check_timeout(keep, "keep")
     if keep_s is not None and not KEEP_MIN_S <= keep_s <= KEEP_S:
@@ -285,14 +293,14 @@ def as_keep(keep: float | None) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Unkept:
-    """A placeholder for a function result that must not be stored. `why` gives the reason."""
+    """Replaces a function result that must not be stored. `why` holds the reason."""
 
     why: str
 
 
 def ended(begun: RunRecord, answer: object) -> RunRecord:
-    """Return the record of a successful run. Its `answer` is the result after a JSON round trip, as
-    a repeated call would receive it.
+    """Return the record that marks a run as done. The record includes the run's result, unless the
+    result cannot be stored as JSON.
     """
     if isinstance(answer, Unkept):
         return replace(begun, state="done", lacks=answer.why)
@@ -339,9 +347,7 @@ class JsonResults:
         return done, result if done.lacks else done.answer
 
     def replay(self, marker: bytes, done: RunRecord) -> Any:
-        """Return the stored result for a repeated call. Raises AnswerNotKept if the record has no
-        result.
-        """
+        """Return the first call's stored result. Raises AnswerNotKept if no result was stored."""
         return answer_of(marker, done)
 
 
@@ -352,24 +358,22 @@ class Plan:
     name: str
     key: str
     request: str
-    """A hash of the request."""
+    """A hash of the call's arguments, or of the HTTP request."""
     harmless: tuple[type[BaseException], ...] = ()
     """Exception types which guarantee that the call had no effect, so that it may run again."""
     repeat: bool = False
     wait: float | None = None
     keep: float | None = None
     fingerprint: str = ""
-    """A hash that detects the reuse of an idempotency key for a different call. See the field of
-    the same name in `Digests`.
-    """
+    """A hash of the objects in the idempotency key, and of any secret arguments."""
     arguments: str = ""
-    """A hash that detects the reuse of an idempotency key for a different call. See the field of
-    the same name in `Digests`.
+    """A hash of the call's arguments that ignores the order of sets and the trailing zeros of
+    decimals.
     """
     results: JsonResults = field(default_factory=JsonResults)
     final_fingerprint: Callable[[], str] = str
-    """Computes the hash of the objects in the idempotency key after the function has finished,
-    because the function may change those objects.
+    """A callback that hashes the objects in the idempotency key again. It is called after the
+    idempotent function has returned, because that function may modify the objects.
     """
 
 
@@ -388,8 +392,8 @@ running: ContextVar[Running | None] = ContextVar("kvraft_run", default=None)
 def text_of(what: str, given: object) -> str:
     """Convert one part of an idempotency key to text.
 
-    Rejects None and empty text, because unrelated calls would then share a key. Also rejects
-    objects whose text form changes between calls.
+    None and empty strings are rejected, because unrelated calls would share such a key. Objects
+    without a stable text form, such as sets, are also rejected.
     """
     plain = plain_bytes(given)
     found = str(given) if plain is None else plain.decode(errors="surrogateescape")
@@ -398,8 +402,7 @@ def text_of(what: str, given: object) -> str:
             f"{what} is {given!r}, which is not allowed in an idempotency key, because unrelated "
             "calls would then share one key"
         )
-    # Detect Python's default repr, as of functions and request objects, which does not identify the
-    # object across calls.
+    # Reject text such as "<function f at 0x7f...>", which does not reliably identify an object.
     is_shown = " at 0x" in found or found.startswith("<")
     if plain is None and (is_shown or isinstance(given, dict | set | frozenset)):
         kind = type(given).__name__

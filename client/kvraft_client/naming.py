@@ -9,8 +9,8 @@ _KEY = "kvraft-cluster"
 
 
 def metadata_of(cluster: str) -> Metadata | None:
-    """Return the gRPC metadata that carries the expected cluster name. A node of a different
-    cluster rejects calls with this metadata.
+    """Return the gRPC metadata that names the cluster that the client expects. A node rejects the
+    call if its own cluster has a different name.
     """
     return ((_KEY, cluster),) if cluster else None
 

@@ -105,8 +105,8 @@ _PREAMBLE = re.compile(r"^failed to connect to all addresses; last error: [A-Z_]
 message already names the endpoint.
 """
 _TOO_MANY_CALLS = "Concurrent RPC limit exceeded!"
-"""The error message that a node's gRPC library returns when it has too many concurrent calls. Such
-a call never reaches kvraft's code.
+"""The error message with which a node's gRPC library rejects a call when too many calls are in
+progress. The rejected call was not processed.
 """
 
 
@@ -283,8 +283,8 @@ def _cluster_of(message: object) -> int:
 
 
 class Outlined(Protocol):
-    """A message that reports whether the store omitted large parts of a stored result. Both
-    response headers and the responses to `kv.outcome` do so.
+    """A response with a `reply_omitted` flag, which is set if parts of a result were too large to
+    store for retries.
     """
 
     @property
@@ -302,8 +302,8 @@ def optional_entry(
 
 
 def written(message: kv_pb2.PutResponse | kv_pb2.CompareAndSetResponse, value: bytes) -> Entry:
-    """Return the entry of a successful write. The response to a retry may omit a large value, in
-    which case the client fills in the value that it wrote.
+    """Return the entry that a successful write created. If the response omits the value because of
+    its size, fill in the value that the client sent.
     """
     entry = entry_from(message.entry, _cluster_of(message))
     return replace(entry, value=value, value_omitted=False) if entry.value_omitted else entry
@@ -465,8 +465,9 @@ def lock_state_from(message: lock_pb2.AcquireResponse) -> LockRequestState:
             attach_s = granted.attach_ms / 1_000 or ATTACH_S
             return Granted(granted.place, fences, granted.lease_id, attach_s)
         case "ended":
-            # A newer server may remove a lock request for a reason that this client does not know.
-            # Treat that reason as UNATTENDED, which makes the client request the lock again.
+            # A newer server may drop a lock request for a reason that this client does not
+            # recognize. Fall back to UNATTENDED, the reason that makes the client request the lock
+            # again.
             return _ENDINGS.get(message.ended, Ending.UNATTENDED)
         case None:
             return Ending.UNATTENDED

@@ -63,7 +63,7 @@ class Stored:
         return mod_revision(self.key) == self.entry.mod_revision
 
     def restore(self) -> Operation:
-        """Return the operation that restores the key to the value that was read."""
+        """Return the operation that resets the key to the state saved in this object."""
         if self.entry is None:
             return operations.delete(self.key)
         return operations.put(self.key, self.entry.value)
@@ -94,7 +94,9 @@ class Record:
         return self.last_key.is_unchanged() & self.state_key.is_unchanged()
 
     def changes(self, last: datetime | None, state: State | None) -> Iterator[Operation]:
-        """Yield the operations that store `last` and `state`, skipping an argument that is None."""
+        """Yield the writes that update a job's last run time and scheduler state. Pass None to
+        leave either one unchanged.
+        """
         if last is not None:
             yield operations.put(self.last_key.key, last.isoformat())
         if state is not None:
@@ -103,7 +105,7 @@ class Record:
 
 @dataclass(eq=False, slots=True)
 class Claim:
-    """The exclusive right to run a job for one due time."""
+    """A reservation that lets only this process execute one scheduled run of a job."""
 
     run: Run
     before: Record
@@ -124,8 +126,8 @@ class Schedule:
         self.name, self._endpoints = name, endpoints
         self._state_prefix = f"{STATE_PREFIX}{quote(name, safe='')}/"
         self._unused: list[Claim] = []
-        """Runs that this process may have reserved, but did not start because the reservation's
-        outcome was unknown. These reservations must be undone.
+        """Reservations of job runs that must be undone. The transaction that made each reservation
+        had an unknown outcome, so this process did not start the run.
         """
         self._withdrawing = Lock()
         self.is_unavailable = False
@@ -137,8 +139,8 @@ class Schedule:
 
     def read(self, job: str, now: datetime) -> Record:
         """Return a job's record from the store. Log a warning if its last run is in the future."""
-        # Undo reservations with an unknown outcome first, because they would make a due run appear
-        # to be done.
+        # First release any runs that this process may have reserved but never started. Otherwise
+        # those runs would appear to be done.
         self._withdraw_unused()
         keys = f"{LAST_PREFIX}{self.name}/{job}", self._state_prefix + job
         record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
@@ -167,10 +169,10 @@ class Schedule:
         return self.kv.txn(when=record.is_unchanged(), then=record.changes(last, state)).succeeded
 
     def claim(self, record: Record, at: datetime, state: State | None = None) -> Claim | None:
-        """Reserve a job's run for this process. Return None if another process was first.
+        """Reserve a job's run for this process. Return None if another process has reserved it.
 
-        If the transaction's outcome is unknown, the next `read` undoes the reservation, so that the
-        run is due again.
+        If it is unknown whether the reservation succeeded, the run is not started. The next call to
+        `read` releases the reservation, so that the run becomes due again.
         """
         run = shared.runs(self._endpoints).prepare(f"{self.name}/{record.job}", at.isoformat())
         claim = Claim(run, record, at)
@@ -198,7 +200,8 @@ class Schedule:
         run, before = claim.run, claim.before
         if claim.request_id is not None:
             with suppress(SessionExpired):
-                # Asking for the outcome makes the store reject the transaction if it arrives late.
+                # The reservation may still be in flight. Querying its outcome guarantees that the
+                # store does not apply it later.
                 self.kv.outcome(claim.request_id)
         restore = operations.txn(
             when=value(before.last_key.key) == claim.at.isoformat(),
@@ -215,12 +218,15 @@ class Schedule:
                 self._unused.remove(claim)
 
     def begin(self, job: str, at: datetime) -> Run:
-        """Record the start of a catch-up run. The job's latest due run must already be reserved."""
+        """Record the start of a run that makes up for a missed one. The caller must already have
+        reserved the job's most recent due run.
+        """
         run = shared.runs(self._endpoints).prepare(f"{self.name}/{job}", at.isoformat())
         try:
             self.kv.put(run.marker, run.mark.text)
         except KvraftError as error:
-            # This process has already reserved the run, so the job is safe to run unrecorded.
+            # Run the job anyway. This process holds the reservation, so no other process can run
+            # it.
             _LOG.warning(
                 "could not record the start of a job in key %r; the job runs anyway: %s",
                 run.marker,

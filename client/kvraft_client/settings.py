@@ -99,7 +99,8 @@ class Settings(Mapping[str, str]):
         if hasattr(self, "_copy"):  # the constructor may have failed
             self._copy.close()
 
-    # For speed, each read method checks inline whether the watch thread is running.
+    # The read methods repeat the check for a running watch thread, to save a function call per
+    # read.
 
     def __getitem__(self, name: str) -> str:
         copy = self._copy
@@ -138,9 +139,11 @@ class Settings(Mapping[str, str]):
 
     @property
     def cut_off_s(self) -> float:
-        """The staleness of the cache in seconds: 0 while the watch works, and infinity if the
-        settings were never loaded. The value grows during an outage, or if the watch thread has not
-        run for 5 s.
+        """The age of the cached settings in seconds, if they may be stale.
+
+        The value is 0 while the cache is up to date, and infinity if the settings were never
+        loaded. The cache counts as stale during an outage, or if its background thread has stalled
+        for 5 s.
         """
         copy = self._copy if self._copy.watched_by == getpid() else self._prepared_copy()
         age_s = boot_time() - copy.fresh_at
@@ -178,7 +181,8 @@ class Settings(Mapping[str, str]):
         while True:
             copy = self._running_copy()
             copy.prepare()
-            if copy is self._copy:  # load again if another thread has closed the cache
+            # If another thread has replaced the cache, repeat the loop with the new cache.
+            if copy is self._copy:
                 return copy
 
     def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
@@ -196,14 +200,10 @@ class Settings(Mapping[str, str]):
 
 
 class _Copy:
-    """One process's cache of the settings, with the time of its last update. Subclasses implement
-    the loading.
-    """
+    """Base class for one process's cache of the settings. Subclasses load the values."""
 
     def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
-        """Start with the values of the previous cache, which count as stale until they are
-        reloaded.
-        """
+        """Create a cache. Values copied from a `previous` cache count as stale until reloaded."""
         self.prefix, self.pid = prefix, getpid()
         self.values: dict[str, str] = {} if previous is None else previous.values
         """The cached settings. Updates replace the whole dictionary, so readers see a single
@@ -231,7 +231,8 @@ class _Copy:
             _LOG.warning("the settings under %r are up to date again", self.prefix)
 
     def _failed(self, error: BaseException) -> None:
-        if not self.is_cut_off:  # backdate the outage, which is detected only after a delay
+        # An outage is detected only after a delay, so assume that it began `OUTAGE_S` seconds ago.
+        if not self.is_cut_off:
             self.fresh_at = min(self.fresh_at, boot_time() - OUTAGE_S)
         self.is_cut_off, self._error = True, error
         if not self.has_warned:
@@ -259,7 +260,7 @@ class _PolledCopy(_Copy):
         return self._kv.is_closed
 
     def prepare(self) -> None:
-        """Reload the values if they are outdated. After a failure, wait longer before retrying."""
+        """Reload the cached settings if the polling interval has passed."""
         with self._lock:
             if boot_time() >= self._due_at:
                 self._load(DEFAULT_TIMEOUT_S if self._due_at == -inf else OUTAGE_S)
@@ -300,17 +301,19 @@ class _WatchedCopy(_Copy):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the watch thread has exited and should be replaced. If the thread never loaded
-        the values, its replacement is delayed to avoid a busy loop.
+        """Whether the watch thread has exited and a new thread should be started.
+
+        If the thread exited without loading the settings, this stays False for `RETRY_S` seconds
+        after its start, to avoid restarting threads in a busy loop.
         """
         is_due = self._served > 0 or boot_time() >= self._started_at + RETRY_S
         return self._is_thread_over and is_due
 
     def prepare(self) -> None:
-        """Block until the settings have been loaded.
+        """Block until the settings are loaded, or until the timeout expires.
 
-        If older cached values can be served instead, the wait ends as soon as loading fails. All
-        readers share one deadline, so an outage blocks a process only once.
+        The timeout starts when the cache is created, so an outage does not delay every read. If
+        loading fails and older values are cached, the wait ends immediately.
         """
         with self._news:
             self._news.wait_for(
@@ -335,8 +338,8 @@ class _WatchedCopy(_Copy):
             self._interrupt()
 
     def _interrupt(self) -> int:
-        """Request a reload of the settings by closing the current watch. Return the sequence number
-        of that reload.
+        """Close the current watch, which makes the watch thread reload the settings. Return a
+        sequence number with which the caller can wait for that reload.
         """
         with self._news:
             self._requested += 1
@@ -374,7 +377,8 @@ class _WatchedCopy(_Copy):
 
     def _load(self, watch: Watch, request: int) -> None:
         values: dict[str, str] = {}
-        while watch.revision is None:  # the revision is set once all existing keys have arrived
+        # Read the existing keys. The watch sets its revision after it has delivered the last one.
+        while watch.revision is None:
             self._apply(next(watch), values)
         self._loaded(values)
         with self._news:
@@ -386,13 +390,13 @@ class _WatchedCopy(_Copy):
         while request == self._requested and not self._is_closed:
             event = watch.next(timeout=HEARTBEAT_S)
             if boot_time() - self.fresh_at > STALL_S:
-                # This thread was stalled. gRPC's threads may have stalled too and missed events, so
-                # reload the values.
+                # The watch thread has not run for several seconds, so the watch may have missed
+                # events. Reload all settings.
                 self.is_cut_off = True
                 return
             if event is not None:
                 changes.append(event)
-                # Publish the changes of one revision together, so wait for its remaining events.
+                # Wait for all events of this revision, so that readers see its changes atomically.
                 if (watch.revision or 0) < event.revision:
                     continue
                 values = dict(self.values)

@@ -21,20 +21,19 @@ from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.variables import find_endpoints
 
 LOOP_END_S = 1.0
-"""Seconds that an event loop waits at shutdown to release the lock that shows that its idempotent
-calls are still running. After that time, the lock is left to expire.
+"""Timeout for releasing the client's lock when an event loop shuts down. The lock is held to show
+other processes that the loop's idempotent calls are still running.
 """
 
 
 class _ProcessRuns(Runs):
-    """Tracks the idempotent calls and jobs of this process, with special handling for uWSGI's
-    master process.
-    """
+    """Tracks the idempotent calls and jobs that are running in this process."""
 
     def leave(self, owner: Any, *, is_marked: bool = True) -> None:
-        """Record that a run has finished. In uWSGI's master, also release the lock that shows that
-        the process is alive, because renewing the lock would need a thread, which is unsafe during
-        a fork.
+        """Record that a job or idempotent call has finished.
+
+        A process normally keeps its lock between jobs. uWSGI's master process releases the lock
+        instead, because a thread that renews the lock would make forking unsafe.
         """
         super().leave(owner, is_marked=is_marked and not is_uwsgi_master())
 
@@ -45,9 +44,8 @@ class _LoopRuns:
     def __init__(self) -> None:
         self.by_endpoints: dict[tuple[str, ...], AsyncRuns] = {}
         self._created: list[AsyncRuns] = []
-        # asyncio has no shutdown hook, so use an asynchronous generator, which the loop closes at
-        # shutdown. A background task would not work, because the program may wait for all tasks to
-        # finish.
+        # asyncio has no shutdown hook, but it closes asynchronous generators at shutdown, so use a
+        # generator as the hook. A background task would hang programs that wait for all tasks.
         self._hook = self._close_at_shutdown()
         with suppress(StopIteration):
             self._hook.asend(None).send(None)
@@ -118,10 +116,10 @@ def async_runs(endpoints: str | None = None) -> AsyncRuns:
 
 
 def close() -> None:
-    """Close the shared clients. This also happens at exit, and the next use creates new clients.
+    """Close the clients that the integrations share. New clients are created on the next use.
 
-    Shared asyncio clients are not closed immediately, because a client can be closed only from its
-    own event loop. Each asyncio client is closed when its event loop shuts down.
+    This function also runs automatically at exit. An asyncio client is not closed immediately, but
+    when its event loop shuts down.
     """
     detect_fork()
     for each in closing:

@@ -39,8 +39,8 @@ def find_endpoints(given: str | Sequence[str] | None) -> tuple[str, ...]:
     found = given or os.environ.get("KVRAFT_ENDPOINTS")
     if found:
         return parse_endpoints(found)
-    # A program may read a setting from the store while pytest is importing it, before any fixture
-    # can provide a store. Use an in-memory store in that case.
+    # Use an in-memory store while pytest is collecting tests. An application module may read a
+    # setting at import time, when no fixture has provided a store yet.
     if getattr(sys.modules.get("kvraft.pytest_plugin"), "is_collecting", False):
         return (MEMORY,)
     raise InvalidRequest(

@@ -66,52 +66,48 @@ def idempotent(
     endpoints: str | None = None,
     typed: bool | None = None,
 ) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
-    """Decorate a function or coroutine so that it runs once for each key.
+    """Decorate a function or coroutine so that it runs once for each idempotency key.
 
-    Later calls with the same key return the stored result.
+    A later call with the same key returns the stored result of the first call. Its other arguments
+    must equal those of the first call. The comparison ignores the order of a set and the trailing
+    zeros of a `Decimal`, and compares secret fields by their hashes.
 
-    The idempotency key is converted to text. Plain values, such as strings, numbers, UUIDs, dates,
-    enums, paths and IP addresses, are identified by that text alone.
+    The key is converted to text. Strings, numbers, UUIDs, dates, enums, paths and IP addresses are
+    compared by that text alone. If a key contains a set, wrap the set in `sorted()`. Otherwise its
+    text can differ between processes, and the decorator issues a `MisleadingUse` warning.
 
-    If the idempotency key is not a plain value, two different key objects could have the same text.
-    To detect such a collision, the decorator also stores a fingerprint of the object. The
-    fingerprint depends on the object's type:
+    A key can also be any other object. Because two different objects can have the same text, the
+    decorator also compares the following:
 
-    - A Django or SQLAlchemy model is identified by its table and primary key. If the model has not
-      been saved, its column values are used instead.
-    - A secret, such as `SecretStr`, is identified by a SHA-256 digest of its value.
-    - An object with an `id` attribute is identified by its class name and `id`, plus any attributes
-      that are secrets or models. The `id` must be a UUID, a non-zero integer or a non-empty string.
-    - Any other object is identified by its class name and all its attributes. If the first call
-      modifies the object, a retry can pass either the original or the modified object.
+    - For a Django or SQLAlchemy model: the table and primary key, or the column values if the model
+      is unsaved.
+    - For a secret, such as `SecretStr`: the SHA-256 hash of its value.
+    - For an object whose `id` is a UUID, a non-zero integer or a non-empty string: the class name,
+      the `id`, and any attributes that are secrets or models.
+    - For any other object: the class name and all attributes. If the first call modifies the
+      object, a retry can pass either the original or the modified object.
 
-    An object that is used as an idempotency key also matches a string with the same text. Strings
-    have no fingerprint, so in that case only the text is compared.
-
-    If an idempotency key contains a set, the decorator issues a `MisleadingUse` warning, because
-    different processes may convert the set to text in different orders. Wrap the set in `sorted()`.
-
-    When a call repeats an idempotency key, its other arguments are compared by value with those of
-    the first call. The comparison ignores the order of a set and the trailing zeros of a `Decimal`.
-    Secret fields of a model are compared by their digests.
+    If one call passes an object as its key and another passes a string, only the text is compared.
 
     Args:
         name: The function's name in the store. All applications on a cluster share these names.
         key: The name of the parameter that holds the idempotency key, a sequence of such names, or
             a function that takes the same arguments and returns the key.
-        ignore: Parameters that may differ between calls with the same key, or cannot be compared.
-        retry: Exception classes that prove that the call had no effect, so that the next call runs
-            the function again. True repeats after every exception and crash, which is safe if all
-            effects are committed with `this_run().write(...)`.
+        ignore: Parameters to leave out when the arguments of two calls are compared.
+        retry: Exception classes that mean that the call had no effect. After such an exception, the
+            next call runs the function again. With True, the next call does so after any exception
+            or crash. True is safe if the function makes all its changes through
+            `this_run().write(...)`.
         wait: Seconds to wait for a running call with the same key. None waits without a limit.
         keep: Seconds to keep the result, at most a day. None keeps the result permanently.
         endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
-        typed: With True, every result is rebuilt as the annotated return type. Otherwise only a
-            single pydantic model and types without a JSON form (such as dataclasses, `Decimal`,
-            UUIDs, dates, sets and bytes) are rebuilt. Other results are returned as JSON data, even
-            by the first call: tuples become lists, `str` and `int` enums become their values, and
-            models in a union or container become dictionaries. The default logs one warning about
-            such models; False disables that warning.
+        typed: Results are stored as JSON. With True, every result is converted back to the
+            annotated return type. Otherwise, only a single pydantic model and types that JSON lacks
+            (such as dataclasses, `Decimal`, UUIDs, dates, sets and bytes) are converted back. All
+            other results are returned as JSON data, even by the first call: tuples become lists,
+            `str` and `int` enums become their values, and models in a union or container become
+            dictionaries. By default, one warning is logged if models become dictionaries. False
+            disables that warning.
 
     Returns:
         The decorator. The errors below are raised by calls of the decorated function.
@@ -146,7 +142,7 @@ def idempotent(
 
 
 def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
-    """Return the exception classes in the `retry` option. Raises TypeError for other values."""
+    """Validate the decorator's `retry` option, and return the exception classes that it lists."""
     harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
     for each in harmless:
         if not (isinstance(each, type) and issubclass(each, BaseException)):
@@ -198,7 +194,7 @@ def this_run() -> Running:
 
 
 class _Reader:
-    """Extracts the idempotency key from a call's arguments, and returns the other arguments too."""
+    """Splits a call's arguments into the idempotency key and the remaining arguments."""
 
     def __init__(
         self,

@@ -33,16 +33,15 @@ from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
 
 _LOG = logging.getLogger("kvraft_client")
 STREAM_ERROR_WAIT_S = 0.25
-"""Time to wait for an application error after a streamed response without `Content-Length`.
+"""Seconds to wait for an exception from the application after it has finished a streamed response
+that has no `Content-Length`.
 
-Starlette's `BaseHTTPMiddleware` finishes a failed stream as if it were complete, and raises the
-error just afterwards. The wait is limited because background tasks may keep the application
-running.
+If a stream fails, Starlette's `BaseHTTPMiddleware` first ends the response normally and only then
+raises the exception. Without the wait, the truncated response would be stored.
 """
 STREAM_ERROR_STEPS = 25
-"""The wait for a late application error is split into this many short waits. The error needs
-several event loop iterations to propagate, whereas a single long wait could expire within one
-iteration if the loop is blocked.
+"""Number of short waits into which `STREAM_ERROR_WAIT_S` is divided. This guarantees several event
+loop iterations, which an application's exception needs in order to propagate.
 """
 
 Scope = MutableMapping[str, Any]
@@ -81,26 +80,27 @@ class IdempotencyMiddleware:
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """The middleware connects to the cluster when the first request needs it.
+        """Wrap an ASGI application. The connection to the cluster is opened on first use.
 
         Args:
             app: The ASGI application.
-            caller: The name of the header that identifies the caller, a function of the ASGI scope
-                that returns the caller, or None if all clients may see each other's responses. The
-                value must stay the same across retries. Return an ID if possible: if two different
-                objects have the same text and use the same key, the second caller gets status 422.
-            retry: The statuses that mean that the request had no effect, so that a retry runs the
-                handler again. The default, and False, mean 401, 403, 429 and 503. True also runs
-                the handler again after every error and crash, which is safe only if handlers commit
-                all their effects with `this_run().write(...)`. With True, `this_run()` also works
-                in requests without a key.
-            required: Whether to reject a request without a key with status 400, or a function of
-                the scope that decides for each request. GET, HEAD, OPTIONS and TRACE never need a
+            caller: How to identify the HTTP client, so that clients cannot see each other's
+                responses. Pass a header name, or a function that takes the ASGI scope and returns
+                an ID. The value must stay the same across retries. None treats all clients as one.
+                If the function returns different objects with the same text for two clients that
+                use the same key, the second client gets status 422.
+            retry: The HTTP statuses after which a retry runs the handler again, because the request
+                had no effect. The default (or False) selects 401, 403, 429 and 503. True also
+                allows a new run after any error or crash. Use True only if handlers make all their
+                changes through `this_run().write(...)`, which then also works in requests without a
                 key.
+            required: Whether requests must have an `Idempotency-Key`. A request without it then
+                gets status 400. To decide for each request, pass a function that takes the ASGI
+                scope. GET, HEAD, OPTIONS and TRACE never need a key.
             omit_headers: Response headers that are neither stored nor replayed, such as
                 `Set-Cookie`.
-            wait: Seconds that a retry waits for the first request before it gets status 409. None
-                waits without a limit.
+            wait: Seconds that a retry waits for the first request to finish. After that, the retry
+                gets status 409. None waits without a limit.
             keep: Seconds to keep a response, at most a day. None keeps the response permanently.
             endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 
@@ -223,8 +223,8 @@ class _Connection:
 
 
 class _Handler:
-    """One call of the ASGI application, which is not told of a client disconnect until its response
-    is complete.
+    """Runs the ASGI application for one request. If the client disconnects, the application is
+    notified only after it has finished its response.
     """
 
     def __init__(
@@ -241,7 +241,9 @@ class _Handler:
         self._complete = asyncio.Event()
 
     async def run(self) -> Response:
-        """Start the application, and return the unsent part of its response once it is complete."""
+        """Run the application until its response is complete, and return the buffered response data
+        that has not been sent to the client yet.
+        """
         scope = _without_response_extensions(self._scope)
         task = self.task = asyncio.ensure_future(self._app(scope, self._receive, self._send))
         complete = asyncio.ensure_future(self._complete.wait())
@@ -283,10 +285,10 @@ class _Handler:
                 await self._connection.send(self._take_unsent(), more_body=True)
 
     def _can_send_early(self) -> bool:
-        """Return whether to send buffered chunks now, because the response is too large to store.
+        """Return whether to stream the buffered chunks to the client now.
 
-        The last chunk is always held back, so that the client never gets a complete response before
-        the request's outcome is recorded in the store.
+        Only a response that is too large to store is streamed. Its last chunk is held back until
+        the request's outcome has been recorded in the store.
         """
         if self._head is None or self.size <= ANSWER_MAX_BYTES:
             return False
@@ -301,7 +303,7 @@ class _Handler:
 
 
 async def _raise_late_error(task: asyncio.Future[None]) -> None:
-    """Raise the application's error if it occurs right after the end of its response."""
+    """Wait briefly for the application's task, and re-raise its exception if it fails."""
     for _ in range(STREAM_ERROR_STEPS):
         await asyncio.wait({task}, timeout=STREAM_ERROR_WAIT_S / STREAM_ERROR_STEPS)
         if task.done():

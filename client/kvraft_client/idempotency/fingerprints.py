@@ -1,9 +1,8 @@
-"""Digests of keys and arguments, used to check that a call really is a retry of an earlier call.
+"""Hashes a call's idempotency key and arguments, to verify that a retry matches the first call.
 
-A call's result is stored under the text of its idempotency key, but different objects can have the
-same text: two customers with the same name, or any two masked secrets. A digest of the objects (the
-fingerprint) is stored with the result to tell them apart. All digests are the same in every
-process.
+Results are stored under the key's text, but different objects can have the same text, such as two
+customers with the same name. A hash of the key's objects, called the fingerprint, tells them apart.
+Every process computes the same hashes.
 """
 
 import json
@@ -35,19 +34,22 @@ _PLAIN = (str, Number, Enum, type(None), *_BUFFERS, *_WITH_TEXT, *_ADDRESSES)
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
 """A decimal context in which `normalize` removes trailing zeros without rounding."""
 _OBJECTS_MAX = 1_000
-"""Maximum number of objects that an idempotency key may refer to. A larger object graph probably
-includes unrelated application state, such as a database client.
+"""Maximum number of objects that are visited when an idempotency key is hashed. A key that
+references more objects probably includes unrelated state, such as a database client.
 """
 
 
 def fingerprint_of(*parts: object) -> str:
-    """Return a digest that identifies the objects in an idempotency key.
+    """Return a hash of the objects in an idempotency key, or "" if the key has only simple values
+    such as strings and numbers.
 
-    The result is empty if the key has only plain values, such as strings and numbers. A Django or
-    SQLAlchemy model is identified by its primary key, and a secret by its value. Any other object
-    is identified by its class and its `id`, or by all its attributes if it has no `id`.
+    The hash covers:
 
-    Raises InvalidRequest if the state of an object cannot be read.
+    - For a Django or SQLAlchemy model: its primary key.
+    - For a secret, such as `SecretStr`: its value.
+    - For any other object: its class and `id` attribute, or all attributes if it has no `id`.
+
+    Raises InvalidRequest if an object's attributes cannot be read.
     """
     found = {}
     for position, part in enumerate(parts):
@@ -71,7 +73,8 @@ def fingerprint_of(*parts: object) -> str:
 
 
 def _is_plain(value: Any) -> bool:
-    if type(value) in (tuple, list):  # not subclasses, whose text may omit items
+    # Exclude subclasses of tuple and list, because their `str()` may leave out items.
+    if type(value) in (tuple, list):
         return all(map(_is_plain, value))
     return isinstance(value, _PLAIN)
 
@@ -164,8 +167,8 @@ class _Content:
 
 
 class _KeyContent(_Content):
-    """Converts the objects in an idempotency key to JSON data. An object that has an ID is
-    represented by that ID, so that its digest stays the same when its other attributes change.
+    """Converts the objects in an idempotency key to JSON data for hashing. An object with an ID is
+    represented by that ID, so the hash does not change when its other attributes do.
     """
 
     _is_attribute = False
@@ -200,7 +203,7 @@ class _KeyContent(_Content):
 
 
 def _id_of(value: object) -> str:
-    """Return the attribute `id` as text, or "" if it is missing or a placeholder such as 0."""
+    """Return an object's `id` attribute as text, or "" if the ID is missing, empty or 0."""
     try:
         found = value.id  # type: ignore[attr-defined]
     except Exception:  # noqa: BLE001 - a property can raise anything
@@ -209,7 +212,9 @@ def _id_of(value: object) -> str:
 
 
 def _pickled_state(value: Any) -> object:
-    """Return the state that `pickle` would save for an object, without cached properties."""
+    """Return the state that `pickle` would save for an object, excluding `cached_property`
+    values.
+    """
     try:
         if type(value) is not value.__class__:  # unwrap a lazy proxy object by copying it
             value = copy(value)
@@ -274,7 +279,8 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
         values = content.of(arguments)
     except (TypeError, RecursionError):  # some pydantic fields cannot be inspected
         return Digests(request, objects)
-    # The hash of the arguments sees secrets only as asterisks, so add their digests here.
+    # Secret arguments serialize as asterisks, so all secrets look equal. Hash their real values
+    # too.
     if content.secrets:
         objects = _digest([objects, *sorted(content.secrets)])
     can_print_differently = content.sets or content.has_decimals
@@ -282,10 +288,10 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
 
 
 def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str, Any]) -> str:
-    """Recompute a call's digest after the function ran. Return "" if the digest is unchanged.
+    """Hash the idempotency key's objects again after the idempotent function has run.
 
-    The function may modify an object in its idempotency key. A retry that passes the modified
-    object must still be recognized.
+    The function may have modified these objects, and a retry that passes the modified objects must
+    still match. Return "" if the hash has not changed.
     """
     if not initial:
         return ""
@@ -297,11 +303,11 @@ def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str
 
 
 def fingerprint(arguments: dict[str, Any]) -> str:
-    """Return the hash of a call's arguments, which detects reuse of a key with other arguments.
+    """Return a hash of a call's arguments, to detect an idempotency key that is reused with
+    different arguments.
 
-    Workers of release 0.3.0 compute the same hash, so the algorithm must never change.
-
-    Raises TypeError if an argument cannot be converted to JSON.
+    The algorithm must never change, because release 0.3.0 computes the same hash. Raises TypeError
+    if an argument cannot be converted to JSON.
     """
     found = sha256()
     for name, value in sorted(arguments.items()):

@@ -90,7 +90,7 @@ class IncompleteRequest(Refused):
 
 
 class Answered(Exception):
-    """Raised when the application's response must be sent to the client, but not stored."""
+    """Raised when the application's response must be sent to the client without being stored."""
 
     def __init__(self, status: int) -> None:
         super().__init__(f"the application responded with status {status}")
@@ -164,17 +164,18 @@ class Rules:
         return self._required(native) if callable(self._required) else self._required
 
     def plan(self, request: Request) -> Plan:
-        """Return the store key, request hash and options under which a request is executed once.
+        """Return the parameters for executing an HTTP request once: its key in the store, its hash,
+        and the middleware's options.
 
-        The store key is derived from the caller, the method, the path and the `Idempotency-Key`.
-        This derivation must never change, because other releases read the same keys.
+        The key is derived from the caller, method, path and `Idempotency-Key`. The derivation must
+        never change, because all releases must find the same stored responses.
         """
         name = f"{request.method} {request.path}"
         if len(name.encode()) > NAME_MAX:
             name = f"{request.method} {sha256(request.path.encode()).hexdigest()}"
         if not request.has_key and not self._requires_key(request.native):
-            # With retry=True, handlers write through this_run(), which must also work without an
-            # Idempotency-Key. Give such a request a random key.
+            # Give a request without an Idempotency-Key a random key, so that its handler can still
+            # write to the store through `this_run()`.
             return Plan(name, f"no-key/{token_hex(16)}", "", repeat=True, keep=KEEP_MIN_S)
         keys = request.headers.get("idempotency-key", [])
         if len(keys) != 1 or not 0 < len(keys[0]) <= KEY_MAX:
@@ -196,8 +197,8 @@ class Rules:
         )
 
     def _caller_of(self, request: Request) -> tuple[str, str]:
-        """Return the text and the digest that identify the HTTP client. Raises InvalidRequest if
-        the client cannot be identified.
+        """Return the identity of the HTTP client, both as text and as a hash. Raises InvalidRequest
+        if the client cannot be identified.
         """
         if self._caller is None:
             return "", ""
@@ -222,10 +223,12 @@ class Rules:
             raise
 
     def result(self, request: Request, response: Response, size: int) -> object:
-        """Return the value to store for a response, so that the response can be replayed.
+        """Convert an HTTP response to the value that is stored and replayed to retries.
 
-        Raises IncompleteResponse if the body is truncated, NotDone if the status allows a retry,
-        and Failed for any other server error status.
+        Raises:
+            IncompleteResponse: The body is truncated.
+            NotDone: The status means that the request had no effect and can be retried.
+            Failed: The status is any other 5xx status.
         """
         if size < (announced := response.announced_size or 0):
             raise IncompleteResponse(
@@ -260,8 +263,8 @@ _BOUNDARY = re.compile(r'multipart/.*boundary="?([^";,]+)', re.IGNORECASE)
 
 
 def _without_boundary(body: bytes, content_type: str) -> bytes:
-    """Remove the boundary from a multipart body before it is hashed, because clients pick a new
-    boundary for each retry.
+    """Remove the MIME boundary from a multipart body. Clients choose a new boundary for each retry,
+    which would otherwise change the body's hash.
     """
     found = _BOUNDARY.match(content_type)
     return body if found is None else body.replace(b"--" + found[1].encode("latin-1"), b"")

@@ -18,7 +18,7 @@ _JSON = (("Content-Type", "application/json"),)
 _NOT_KEPT = "this request was already processed, but its response was not stored"
 _WITHOUT_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 _BODY_FROM_PROXY = ("x-sendfile", "x-accel-redirect")
-"""With these headers, a proxy in front of the application supplies the body from a file."""
+"""Response headers that tell a reverse proxy to send a file as the response body."""
 _ABOUT_ENCODED_BODY = frozenset(
     {"content-encoding", "content-length", "content-digest", "repr-digest", "etag"}
 )
@@ -54,11 +54,15 @@ class Response:
         return self.header("content-encoding").lower() == "gzip"
 
     def header(self, name: str) -> str:
-        """Return the first header with this lower-case name, or an empty string."""
+        """Return the first value of a header, or "" if it is missing. `name` must be in lower
+        case.
+        """
         return next((value.strip() for each, value in self.headers if each.lower() == name), "")
 
     def without(self, names: frozenset[str]) -> "Response":
-        """Return a copy without the headers that have these lower-case names."""
+        """Return a copy of the response without the given headers. The names must be in lower
+        case.
+        """
         headers = tuple(each for each in self.headers if each[0].lower() not in names)
         return replace(self, headers=headers)
 
@@ -79,8 +83,10 @@ def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] 
 
 
 def replay(stored: Any, *, accepts_gzip: bool) -> Response:
-    """Return the response to a retried request: the stored response, or the result that an operator
-    has set with `kvraft runs settle`.
+    """Build the response to a retried request from the stored result.
+
+    The stored result is normally the first request's response. It can also be a JSON value that an
+    operator set with `kvraft runs settle`.
     """
     if stored is None:
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)

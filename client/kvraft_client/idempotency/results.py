@@ -1,9 +1,11 @@
-"""Stores the result of an idempotent function, and returns it unchanged to repeated calls.
+"""Stores the result of an idempotent function, and returns it to repeated calls.
 
-A result has one of two forms. In the *JSON form*, which release 0.3.0 introduced, every caller gets
-JSON data: a list for a tuple, a dictionary for a model. In the *typed form*, the first caller gets
-the function's own object, and later callers get an object that is rebuilt from the return
-annotation. A typed result is stored only if a trial rebuild equals the original.
+Results are always stored as JSON, and are returned in one of two ways:
+
+- As JSON data, as in release 0.3.0. Every caller gets, for example, a list instead of a tuple.
+- As the function's annotated return type. The first caller gets the original object, and later
+  callers get an object rebuilt from the JSON. The result is stored only if the rebuilt object
+  equals the original.
 """
 
 import logging
@@ -24,8 +26,8 @@ _MASK = "**********"
 _REASON_MAX = 300
 """Maximum length of the error text that is stored in place of a result that cannot be stored."""
 _NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft after 0.3.0"
-"""An error text that is stored with results that release 0.3.0 cannot deserialize. A worker with
-that release then raises AnswerNotKept with this text, instead of returning the wrong type.
+"""The error text that release 0.3.0 reports when it reads a stored result that it cannot
+deserialize. Newer releases store this text alongside such results.
 """
 
 
@@ -61,7 +63,7 @@ class AnnotatedResults(JsonResults):
             return Any
 
     def check(self) -> None:
-        """Raise TypeError before the function runs if `typed=True` has no usable return
+        """Raise TypeError if `typed=True` is set but the function has no usable return
         annotation.
         """
         _ = self._annotation
@@ -83,8 +85,8 @@ class AnnotatedResults(JsonResults):
         as_json = ended(begun, result)
         if as_json.lacks:
             return self._without_json_form(as_json, result), result
-        # The function returned a dict but is annotated with a model, so convert the dict as FastAPI
-        # does.
+        # If the return annotation is a pydantic model but the function returned a dict, convert the
+        # dict to the model, as FastAPI does.
         if self._is_model and isinstance(result, dict):
             _check_json_form(result)
             model = load(self._annotation, as_json.answer)
@@ -105,17 +107,22 @@ class AnnotatedResults(JsonResults):
             done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
         except TypeError:
             if is_model(result):
-                return as_json  # keep the earlier, more precise error message
+                # This record already explains why the pydantic model could not be stored.
+                return as_json
             raise
         return replace(done, lacks=done.lacks or _NEEDS_UPGRADE)
 
     def _is_typed(self, result: object) -> bool:
-        """Return whether a result is returned as its annotated type instead of as JSON data."""
+        """Return whether callers get the result as the function's return type rather than as JSON
+        data.
+        """
         return bool(self._typed) or (self._is_model and is_model(result))
 
     def _verified(self, done: RunRecord, result: Any) -> RunRecord:
-        """Check that deserializing the stored result reproduces the original, and record its type.
-        Raises TypeError if the two differ.
+        """Verify that a result survives conversion to JSON and back, and add its class name to the
+        record.
+
+        Raises TypeError if the conversion changes the result.
         """
         if done.lacks:
             return done
@@ -143,8 +150,9 @@ class AnnotatedResults(JsonResults):
             )
 
     def replay(self, marker: bytes, done: RunRecord) -> Any:
-        """Return the stored result for a repeated call. Raises AnswerNotKept if that result could
-        differ from the original.
+        """Return the first call's stored result to a repeated call.
+
+        Raises AnswerNotKept if the result cannot be reproduced exactly.
         """
         is_readable = done.is_kept and self._annotation is not Any
         data = done.answer if is_readable else answer_of(marker, done)
@@ -158,8 +166,8 @@ class AnnotatedResults(JsonResults):
             is_type_expected = self._typed or self._is_model
             if done.lacks or (is_type_expected and isinstance(data, dict | list)):
                 return answer_of(marker, replace(done, lacks=_reason(error)))
-            # Return the data as it is stored: either plain JSON is acceptable here, or an operator
-            # has set the result manually.
+            # The stored JSON does not match the return annotation, for example because an operator
+            # set the result manually. Return the JSON data unchanged.
             return data
         has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
         return data if has_json_form else value
@@ -200,9 +208,9 @@ def _unstored(value: Any) -> set[str]:
 
 
 def _check_unverified(value: Any, data: Any) -> None:
-    """Raise TypeError if a result that release 0.3.0 stored appears to have lost data.
+    """Raise TypeError if a result stored by release 0.3.0 is incomplete.
 
-    That release stored a model's JSON form without checking that the model could be rebuilt.
+    That release stored pydantic models as JSON even if secrets or fields were lost in the process.
     """
     for each in walk(value):
         if is_secret(each) and each.get_secret_value() in (_MASK, _MASK.encode()):

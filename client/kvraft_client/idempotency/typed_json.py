@@ -1,7 +1,7 @@
 """Converts a value to JSON data, and rebuilds it from that data and a type annotation.
 
-The annotation alone decides which classes are instantiated: stored data never names code to run.
-pydantic models convert themselves, and pydantic is never imported.
+Only classes named in the annotation are instantiated, so stored data cannot execute arbitrary code.
+pydantic models are converted with their own methods, without importing pydantic.
 """
 
 import json
@@ -75,9 +75,8 @@ def _as_key(data: object) -> str:
 def load(annotation: Any, data: Any, class_name: str = "") -> Any:
     """Rebuild a value of the annotated type from its JSON `data`.
 
-    If the annotation is a union and several of its types match the data, the type named
-    `class_name` is used. Raises TypeError, or a constructor's error, if the data does not match the
-    annotation.
+    If the annotation is a union, `class_name` selects among the types that match the data. If no
+    type matches, this raises TypeError or the exception from the type's constructor.
     """
     annotation = unwrapped(annotation)
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
@@ -104,8 +103,10 @@ def unwrapped(annotation: Any) -> Any:
 
 
 def _load_first(members: tuple[Any, ...], data: Any, class_name: str) -> Any:
-    """Deserialize data as one type of a union. If several types match, prefer the type named
-    `class_name`, and otherwise a type that serializes back to the same data.
+    """Deserialize data as one of the types in a union.
+
+    If several types match, the type named `class_name` is preferred. The second choice is a type
+    that serializes back to the same data.
     """
     found = []
     for each in members:
@@ -143,7 +144,7 @@ def _load_scalar(kind: Any, data: Any) -> Any:
             return read(kind, data)
     if isinstance(data, kind) or (kind is float and isinstance(data, int)):
         return data
-    # A function annotated with Decimal can return an int, such as `sum([])`.
+    # Accept an int where the annotation says Decimal, because `sum([])`, for example, returns 0.
     if kind is Decimal and isinstance(data, int):
         return Decimal(data)
     raise TypeError(
@@ -176,7 +177,7 @@ def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any])
 
 
 def _substituted(hint: Any, variables: dict[Any, Any]) -> Any:
-    """Return the type of a generic dataclass's field for the given type arguments."""
+    """Replace the type variables in a field's type hint with their concrete types."""
     if isinstance(hint, TypeVar):
         return variables.get(hint, Any)
     parameters = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
@@ -236,8 +237,9 @@ def is_same(original: Any, rebuilt: Any) -> bool:
     parts, others = parts_of(original), parts_of(rebuilt)
     if parts is None or others is None:
         if isinstance(original, datetime) and isinstance(rebuilt, datetime):
-            # During the repeated hour at the end of daylight saving time, `==` is always false for
-            # datetimes in different time zones.
+            # Also compare the ISO strings. In the repeated hour at the end of daylight saving time,
+            # Python treats datetimes in different time zones as unequal even if they are the same
+            # instant.
             return original == rebuilt or original.isoformat() == rebuilt.isoformat()
         return bool(original == rebuilt)
     if is_model(original) or is_dataclass(original):

@@ -57,27 +57,27 @@ class IdempotencyMiddleware:
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """The middleware connects to the cluster when the first request needs it.
+        """Wrap a WSGI application. The connection to the cluster is opened on first use.
 
         Args:
             app: The WSGI application.
-            caller: The name of the header that identifies the caller, a function of the WSGI
-                environment that returns the caller, or None if all clients may see each other's
-                responses. The value must stay the same across retries. Return an ID if possible: if
-                two different objects have the same text and use the same key, the second caller
-                gets status 422.
-            retry: The statuses that mean that the request had no effect, so that a retry runs the
-                handler again. The default, and False, mean 401, 403, 429 and 503. True also runs
-                the handler again after every error and crash, which is safe only if handlers commit
-                all their effects with `this_run().write(...)`. With True, `this_run()` also works
-                in requests without a key.
-            required: Whether to reject a request without a key with status 400, or a function of
-                the environment that decides for each request. GET, HEAD, OPTIONS and TRACE never
-                need a key.
+            caller: How to identify the HTTP client, so that clients cannot see each other's
+                responses. Pass a header name, or a function that takes the WSGI environment and
+                returns an ID. The value must stay the same across retries. None treats all clients
+                as one. If the function returns different objects with the same text for two clients
+                that use the same key, the second client gets status 422.
+            retry: The HTTP statuses after which a retry runs the handler again, because the request
+                had no effect. The default (or False) selects 401, 403, 429 and 503. True also
+                allows a new run after any error or crash. Use True only if handlers make all their
+                changes through `this_run().write(...)`, which then also works in requests without a
+                key.
+            required: Whether requests must have an `Idempotency-Key`. A request without it then
+                gets status 400. To decide for each request, pass a function that takes the WSGI
+                environment. GET, HEAD, OPTIONS and TRACE never need a key.
             omit_headers: Response headers that are neither stored nor replayed, such as
                 `Set-Cookie`.
-            wait: Seconds that a retry waits for the first request before it gets status 409. None
-                waits without a limit.
+            wait: Seconds that a retry waits for the first request to finish. After that, the retry
+                gets status 409. None waits without a limit.
             keep: Seconds to keep a response, at most a day. None keeps the response permanently.
             endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 

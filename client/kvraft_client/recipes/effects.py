@@ -10,8 +10,8 @@ from kvraft_client.conditions import Condition
 from kvraft_client.operations import Operation
 
 _LAZY = (Generator, map, filter, chain)
-"""Lazy iterator types. If a handler returns such an iterator, iterating it runs the handler's code,
-so an exception during the iteration counts as a failure of the handler.
+"""Iterator types that run code lazily. If a handler returns one of them, an exception raised during
+iteration is treated as a failure of the handler.
 """
 
 
@@ -36,13 +36,13 @@ class Effect:
 
 
 def operations_in(handler: object, result: object) -> list[Operation]:
-    """Return the operations in a handler's result, and ignore every other value.
+    """Extract the store operations from a handler's return value, and ignore everything else.
 
-    An unexpected result is not an error, because the handler has already done its work, and a retry
-    would repeat that work.
+    Other values are not treated as errors, because an error would cause a retry of work that the
+    handler has already done.
 
     Raises:
-        TypeError: The result is a coroutine that was never awaited, so the work was not done.
+        TypeError: The handler returned a coroutine that was never awaited.
     """
     if isinstance(result, Coroutine | AsyncGenerator):
         check_has_run(handler, result)
@@ -53,8 +53,8 @@ def operations_in(handler: object, result: object) -> list[Operation]:
     except Exception:
         if isinstance(result, _LAZY):
             raise
-        # Some results fail when iterated, such as a closed file or the cursor of an INSERT. Such a
-        # result contains no operations.
+        # The handler returned an object that cannot be iterated, such as a closed file. Treat it as
+        # containing no operations.
         return []
     return _flatten(values)
 

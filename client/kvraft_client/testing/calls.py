@@ -68,8 +68,8 @@ class Line:
         self._is_over = False
 
     def begin(self, timeout_s: float | None, metadata: Any) -> bool:
-        """Start the call. Return False if the store is unreachable, in which case the caller must
-        not send any message.
+        """Start the call, and return whether the store is reachable. If it is not, no messages may
+        be sent on this call.
         """
         if self.channel.is_closed:
             raise ValueError("the channel is closed")  # same error as a real gRPC channel

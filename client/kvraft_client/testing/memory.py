@@ -43,8 +43,8 @@ _LOG = logging.getLogger("kvraft_client")
 Result = TypeVar("Result")
 
 stand_ins: set[str] = set()
-"""Addresses of the in-memory stores that the pytest fixture or the `memory:` endpoint created.
-During a test, clients of these stores are redirected to that test's store.
+"""Addresses of the in-memory stores that were created automatically, by the pytest fixture or for
+the `memory:` endpoint. Each test redirects the clients of these stores to its own store.
 """
 
 

@@ -56,6 +56,7 @@ class AsyncDailyJob:
                 if begun:
                     check_has_run(work, await work(job))
         except LockTimeout:
-            if begun:  # the timeout came from a lock inside the job, not from the job's own lock
+            # If the job had started, its own code raised the LockTimeout, so propagate the error.
+            if begun:
                 raise
         return job.ran

@@ -62,7 +62,9 @@ class AsyncOutages:
                 return result
 
     async def pause(self, error: KvraftError) -> None:
-        """Log an error and wait briefly. Only the first error of an outage is a warning."""
+        """Log an error and wait briefly. The first error of an outage is logged at WARNING level,
+        and later errors at DEBUG level.
+        """
         level = logging.DEBUG if self._is_down else logging.WARNING
         _LOG.log(level, "the worker of queue %s is waiting for the store: %s", self._prefix, error)
         self._is_down = True

@@ -34,12 +34,12 @@ class AsyncAttempt:
         self._number = earlier + 1
         self._held = layout.held(self._item_id)
         self._attempt_id = uuid4().hex
-        """A random ID of this attempt. The store holds the ID in the key `PREFIX/held/ITEM` while
+        """A random ID for this attempt. It is written to the key `PREFIX/held/ITEM` to record that
         this attempt owns the item.
         """
 
     async def take(self, lease: AsyncLease) -> bool:
-        """Take the item under the worker's lease; return False if another worker was faster."""
+        """Claim the item for this worker. Return False if another worker has already claimed it."""
         ready, away = self._ready, self._layout.key("away", self._item_id, self._number)
         try:
             taken = await self._kv.txn(
@@ -62,10 +62,9 @@ class AsyncAttempt:
     async def process_item(self, handle: Callable[[QueueItem], object], lease: AsyncLease) -> bool:
         """Call the handler with a QueueItem, and return whether this attempt completed the item.
 
-        The QueueItem carries the fencing token of a lock that is attached to the worker's lease.
-        The token therefore becomes invalid when the worker loses the item.
+        The QueueItem includes a fencing token, which becomes invalid if the worker's lease expires.
         """
-        # Wait for the lock, because the previous attempt may not have released it yet.
+        # Wait for the item's lock, because the worker that last tried this item may still hold it.
         lock = self._kv.lock(self._held, lease=lease, wait=lease.ttl)
         try:
             fence = (await lock.acquire()).fence
@@ -84,7 +83,7 @@ class AsyncAttempt:
     async def _process(self, handle: Callable[[Any], object], argument: object) -> bool:
         try:
             result = handle(argument)
-            if isawaitable(result):  # the handler may also be a plain function
+            if isawaitable(result):
                 result = await result
             effects = operations_in(handle, result)
         except Exception as error:  # noqa: BLE001 - a failing item must not block the others
@@ -116,10 +115,11 @@ class AsyncAttempt:
         await self._commit([*self._layout.remove(self._item_id, self._number), restore])
 
     async def _commit(self, changes: list[Operation]) -> bool:
-        """Apply operations if this attempt still owns the item; return whether they applied.
+        """Apply operations only if this attempt still owns the item. Return whether they were
+        applied.
 
-        The operations overwrite or delete the key that marks the item's owner, so a retry cannot
-        apply them twice.
+        The operations always end this attempt's ownership, so a retried commit cannot apply them
+        twice.
         """
         is_owner = value(self._held) == self._attempt_id
         commit = partial(self._kv.txn, when=is_owner, then=changes)

@@ -14,8 +14,8 @@ from .clock import now
 BATCH_MAX = 200
 """Maximum number of permits in a batch. A transaction can have at most 256 operations."""
 CLOCK_MARGIN = 0.02
-"""Safety margin for clock drift, as a fraction of the time in which prefetched permits may be
-spent. The client's clock and the store's clock may each be off by 1%.
+"""Fraction by which the lifetime of prefetched permits is shortened to allow for clock drift. The
+client's clock and the store's clock may each drift by 1%.
 """
 
 
@@ -85,8 +85,8 @@ class AsyncRateLimiter:
                 return False  # the permits expired before the store's response arrived
             if not self._left or now(self._kv) >= self._until:
                 self._left, self._until = 0, until
-            # If older permits are still unspent, their earlier deadline also applies to the new
-            # permits.
+            # New permits that are added to unspent older permits expire together with the older
+            # ones.
             self._left += got - 1
         return True
 

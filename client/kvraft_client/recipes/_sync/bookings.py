@@ -92,8 +92,8 @@ class Bookings:
         return self._capacity - len(taken)
 
     def _check(self, order: str, places: int) -> bool:
-        """Return whether an order already has seats. Raises KeyReused if it has a different number
-        of seats than requested.
+        """Return whether an order has already booked its seats. Raises KeyReused if the existing
+        booking is for a different number of seats.
         """
         found = [each.key for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:

@@ -32,7 +32,7 @@ class FencedRow:
         paramstyle: str = "format",
         column: str = "fence",
     ) -> None:
-        """Creating the object executes no SQL.
+        """Select the row to protect. No SQL is executed yet.
 
         Args:
             kv: A client of the cluster that granted the lock. It is used only to diagnose a
@@ -42,12 +42,14 @@ class FencedRow:
             table: The table's name as written in SQL, optionally quoted or with a schema.
             key: The columns and values that identify the row, such as `{"id": 7}`. Pass `{}` for a
                 table that has a single row.
-            fence: A held lock with one name, or a (name, token) pair.
-            paramstyle: The `paramstyle` of the driver's module. The default writes `%s`, as psycopg
-                and Django expect; `sqlite3` needs "qmark".
-            column: The BIGINT column that stores the token. NULL means that the row is unclaimed.
-                Reset the column to NULL if you keep the database but start a new store, as tests
-                with `kvraft_store` do.
+            fence: A held lock, or a (lock name, fencing token) pair. A lock object that covers
+                several lock names is not allowed.
+            paramstyle: The DB-API `paramstyle` of the driver. The default uses `%s` placeholders,
+                as psycopg and Django expect. `sqlite3` needs "qmark".
+            column: The BIGINT column that stores the fencing token, or NULL if the row is
+                unclaimed. A new kvraft store starts its tokens over, so reset the column to NULL if
+                you replace the store but keep the database. This includes tests that use
+                `kvraft_store`.
 
         Raises:
             InvalidRequest: A name is not an SQL identifier, or `paramstyle` is unknown.
@@ -139,7 +141,7 @@ class FencedRow:
             raise self._refusal(fence)
 
     def _refusal(self, fence: Fence) -> KvraftError:
-        """Return the error that explains why a statement matched no row."""
+        """Find out why an SQL statement matched no row, and return the corresponding error."""
         label, rows = self._sql.label, self._fetch(self._sql.read_token())
         if not rows:
             return RowNotFound(f"{label} does not exist: insert it with a NULL fence first")
@@ -176,9 +178,7 @@ class FencedRow:
         )
 
     def _is_held(self, fence: Fence) -> bool:
-        """Return whether the lock is still held. If the store is unreachable, return False instead
-        of raising, so that the rejected write is still reported as StaleFence.
-        """
+        """Return whether the lock is still held, or False if the store is unreachable."""
         try:
             return self._kv.check_fence(*fence)
         except Unavailable:

@@ -28,8 +28,8 @@ class Partitions:
     """
 
     owned: dict[int, Lock]
-    """The locks of the partitions that this member owns, by partition number. Pass a partition's
-    lock as `fence=` to every write to that partition, so that a former owner's writes fail.
+    """The locks of the partitions that this member owns, by partition number. When you write to a
+    partition, pass its lock as `fence=`, so that the write fails if the partition has a new owner.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Partitions:
         return self.owned
 
     def _share(self) -> tuple[int, int]:
-        """Return the size of this member's share, and the first partition to try to acquire."""
+        """Return how many partitions this member should own, and which partition to try first."""
         members = [entry.key.decode() for entry in self._kv.list(self._members)]
         mine = self._members + self.member
         if mine not in members:

@@ -59,7 +59,7 @@ class Queue:
         pause: float = 10.0,
         ttl: float = 10.0,
     ) -> None:
-        """In tests, `MemoryStore.advance` skips both retry pauses and lease timeouts.
+        """Configure the queue. In tests, use `MemoryStore.advance` to skip the delays set here.
 
         Args:
             kv: The client.
@@ -80,7 +80,9 @@ class Queue:
         self._kv, self._prefix, self._ttl = kv, prefix, ttl
         self._layout = Layout(prefix, tries, pause_s)
         self._candidates: deque[bytes] = deque()
-        """Cached keys of ready items. Another worker may have taken an item since it was listed."""
+        """Cached keys of items that were ready when last listed. Other workers may have taken them
+        since.
+        """
         self._swept_at = -inf
 
     def item(self, body: bytes, item_id: str | None = None) -> Operation:
@@ -131,17 +133,16 @@ class Queue:
         """Process items as they arrive, until `stop` is set.
 
         If the store is unavailable, the worker logs one warning and retries until the store
-        responds.
-
-        If a handler finishes while the store is unavailable, the worker commits the result once the
-        store is back. If the worker is stopped or its lease expires before that commit, the attempt
-        is treated like that of a crashed worker.
+        responds. A handler's result is committed once the store is back. If the worker is stopped
+        or its lease expires before then, the attempt counts as failed, as if the worker had
+        crashed.
 
         Args:
-            handle: The handler, as for `work`.
+            handle: A function that is called with each item's body. See `work` for details.
             stop: An event, or any object with an `is_set` method. Once it is set, the worker
-                finishes its current item and returns; during an outage, pending calls must time out
-                first. Without `stop`, the loop runs until it is interrupted or cancelled.
+                finishes its current item and returns. During an outage, the worker first waits for
+                its pending requests to time out. Without `stop`, the loop runs until it is
+                interrupted or cancelled.
             with_item: Pass the handler a QueueItem instead of the body.
 
         Raises:
@@ -191,7 +192,7 @@ class Queue:
             KvraftError: A call to the store failed. Use `run` to retry during outages.
         """
         _check_handler(handle, with_item=with_item)
-        # Always look for items to requeue first, because a retry delay may have just expired.
+        # Before concluding that no item is ready, requeue any items whose retry delay has passed.
         if not (self._has_candidates() or self._sweep()):
             return 0
         outages = Outages(self._prefix, retries=False)
@@ -295,13 +296,15 @@ class Queue:
         return found
 
     def _pop_candidate(self) -> bytes | None:
-        # another worker that shares this object may have emptied the list
+        # The list may be empty by now, because several workers can share this queue object.
         with suppress(IndexError):
             return self._candidates.popleft()
         return None
 
     def _skip_ahead(self) -> None:
-        """Skip a random number of ready items, to avoid contending with a faster worker."""
+        """Skip a random number of ready items, so that workers do not all compete for the same
+        item.
+        """
         for _ in range(randrange(1 + len(self._candidates) // 2)):
             self._pop_candidate()
 

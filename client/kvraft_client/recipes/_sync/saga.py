@@ -107,8 +107,8 @@ class Saga:
     def _advance(
         self, number: int, place: str, new: object, effect: Effect | None, *, undoing: bool = False
     ) -> None:
-        """Commit a step's writes together with the saga's progress, unless another process has
-        already committed that step.
+        """Commit a step's writes and the saga's progress in one transaction. Do nothing if another
+        process has already committed the step.
         """
         effect = effect or Effect()
         here = (json_place(self._key, "/next") == number) & (

@@ -101,7 +101,9 @@ class TokenPool:
                 return tuple(json.loads(before.value))
 
     def _candidates(self, order: str, count: int) -> list[str]:
-        """Return `count` tokens that were recently free, or an empty list if too few are left."""
+        """Return `count` tokens that were unsold when last listed, or an empty list if too few
+        remain.
+        """
         with self._lock:
             if len(self._seen) >= count:
                 return [self._seen.popleft() for _ in range(count)]
@@ -117,7 +119,7 @@ class TokenPool:
             return [self._seen.popleft() for _ in range(count)]
 
     def _listed(self, start: str, end: str) -> list[str]:
-        """Return the first free tokens in a range of keys, at most one page."""
+        """Return up to `PAGE` unsold tokens from a range of keys."""
         found: list[str] = []
         keys = self._kv.list(start=start, end=end, keys_only=True, page_size=PAGE)
         for entry in keys:

@@ -93,9 +93,8 @@ class WorkQueue:
         for key in keys:
             lock = self._kv.try_lock(self._items + key, ttl=self._ttl)
             if lock is not None:
-                # Acquire the lock without a `with` block, which would warn if the lock is lost.
-                # Losing the lock is harmless here, because every write carries the lock's fencing
-                # token.
+                # Do not use `with lock:`, which warns if the lock is lost. Losing the lock is
+                # harmless here, because every write is protected by the lock's fencing token.
                 try:
                     done += self._do(key, handle, lock)
                 finally:
