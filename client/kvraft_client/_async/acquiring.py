@@ -63,12 +63,10 @@ class PendingReleases:
         """
 
     async def release(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
-        """Release a lock. If the release does not succeed within the client's timeout, keep
-        retrying in the background.
+        """Release a lock. After the client's timeout, the retries continue in the background.
 
-        If the lease was created just for this lock, the release also revokes the lease. If the
-        application supplied `lease` and all retries fail, the client stops renewing that lease, so
-        that the lock expires.
+        If `owns_lease` is true, the lock's lease is revoked too. If all retries fail, the client
+        stops renewing `lease`, so that the lock expires with the lease.
         """
         number = self._opened()
         try:
@@ -238,7 +236,7 @@ class LockAcquirer:
             try:
                 step = await self._request_once(owner)
             except AlreadyHeld as error:
-                # The lock may be held by this client's own earlier request, whose release is still
+                # This client may still hold the lock from an earlier acquisition, whose release is
                 # being retried in the background.
                 if has_settled or not releasing:
                     if who := self.taker.stands_still():
@@ -263,11 +261,10 @@ class LockAcquirer:
         return self._caller.cluster_id
 
     def renewed_at(self) -> float | None:
-        """Return the send time of the last acknowledged request that showed the store that the
-        lock's owner is alive.
+        """Return when the client sent its last successful keepalive for this lock.
 
-        If the lease was created for this lock, that request is a lease renewal. Otherwise it is the
-        grant confirmation that a background thread sends while the event loop is blocked.
+        The keepalive is a lease renewal if the lock has its own lease. Otherwise, it is the request
+        that confirms to the store that the client has received the lock.
         """
         return self.confirmed_at if self.own_lease is None else self.own_lease.renewed_at
 
@@ -371,8 +368,8 @@ class LockAcquirer:
         return step
 
     def _check_holders(self, tokens: Sequence[int]) -> None:
-        """Raise Deadlock if a holder of the lock is a task on the event loop that this call is
-        blocking, because that task could never release the lock.
+        """Raise Deadlock if this blocking call runs on the same event loop as the lock's holder.
+        The holder could never run to release the lock.
         """
         for each in tokens:
             holder = self._granted.get((self.cluster_id, each))
@@ -382,11 +379,10 @@ class LockAcquirer:
                 raise Deadlock(f"lock {self._options.label} is held by {who}")
 
     def _adopt(self, lease_id: int, sent_at: float) -> bool:
-        """Start renewing the lease that the store created for this lock request, even if the
-        request is still queued.
+        """Start renewing the lease that the store created for this lock request.
 
-        Return False if the lease ID differs from the ID in an earlier response. In that case the
-        store was restored or has forgotten the request, and treated the retry as a new request.
+        Return False if an earlier response had a different lease ID. A different ID means that the
+        store has forgotten the original lock request, for example after a restore.
         """
         if self._options.lease is not None:
             return True
@@ -412,8 +408,8 @@ class LockAcquirer:
                 if self._caller.is_closed:
                     raise ClientClosed("the client was closed while waiting for a lock") from failed
                 if failed.failure.code == "DEADLINE_EXCEEDED" and failed.failure.reason is None:
-                    # The server sets no deadline on the stream, so this error means that the
-                    # client's own time limit for acquiring the lock has expired.
+                    # The server never times out this stream, so DEADLINE_EXCEEDED means that the
+                    # client's time limit for acquiring the lock has expired.
                     raise self._timeout() from failed
                 if self._heard:
                     # The stream delivered a response before it failed, so treat this failure as a
@@ -449,8 +445,8 @@ class LockAcquirer:
         self._sends += 1
         self._streams += 1
         is_queued = self.policy.phase is Phase.QUEUED
-        # Record the earliest time at which the lock can have been granted. Unless the request is
-        # known to be queued, that is the time at which the request was first sent.
+        # The deadline for confirming the lock counts from the earliest possible time of the grant.
+        # If the request is known to be queued, that is now. Otherwise it is the first send time.
         self._sent_at = self._caller.now() if is_queued else self._asked_at
         self._stream = stream = channel.follow(ACQUIRE, self._request, self._limit_s())
         return stream
@@ -487,11 +483,10 @@ class LockAcquirer:
         return LockTimeout(f"{self._options.label} was not acquired within {limit_s:g} s")
 
     async def _is_grant_valid(self) -> bool:
-        """Return whether a lock that was just granted is still held, asking the store if necessary.
+        """Return whether a lock that was just granted is still held.
 
-        The store releases a lock if the client does not confirm the grant in time, which can happen
-        when the response is delayed. A node may also release an unconfirmed lock when the request's
-        stream breaks.
+        The store may release a new lock before the client has confirmed that it received the lock.
+        After a late response or a reconnect, this method therefore checks with the store.
         """
         own = self.own_lease
         lease = self._options.shared_lease if own is None else own

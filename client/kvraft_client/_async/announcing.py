@@ -133,8 +133,8 @@ class AsyncAnnouncement(ProcessLocal):
 
 
 async def _end(lease: AsyncLease) -> None:
-    # Reading `lost` marks the lease as monitored, so that leaving its block does not warn about an
-    # unnoticed loss.
+    # A lease warns on exit if it was lost and the program never checked for the loss. Reading
+    # `lease.lost` counts as a check, and so suppresses the warning.
     _ = lease.lost
     await lease.__aexit__(None, None, None)
 

@@ -39,9 +39,8 @@ from kvraft_client.requests import check_size
 from kvraft_client.rpc import STATUS, CallFailed, Method, Request, Response
 
 # -- Probes: calls that need the same endpoint's status share one request.
-# A probe is a status request that checks an endpoint before a call uses it. After an idle period,
-# hundreds of calls may start at once, and a separate probe for each would cost more than the calls
-# themselves.
+# Before a call uses an idle endpoint, the client checks the endpoint with a status request (a
+# probe). Concurrent calls share one probe, because hundreds of calls may start at once.
 
 
 class AttemptError(Exception):
@@ -102,11 +101,10 @@ class Probes:
         self._under_way: dict[str, _PendingProbe] = {}
 
     async def ask(self, address: str, limit_s: float) -> bool:
-        """Send a status request to an endpoint, or wait for one that another call has already sent.
-        Raises AttemptError if the request fails.
+        """Check an endpoint with a status request. Concurrent callers share one request.
 
-        Return False if the other call's request was inconclusive, because that call had a shorter
-        timeout or was cancelled.
+        Raises AttemptError if the check fails. Returns False if the endpoint must be checked again,
+        because the caller that sent the request was cancelled or had a shorter timeout.
         """
         with self._lock:
             question = self._under_way.get(address)
@@ -149,9 +147,7 @@ _NOT_HEARD = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
 
 @dataclass(slots=True)
 class Answered(Generic[Result]):
-    """A response, and the earliest time on the client's clock at which the request can have taken
-    effect.
-    """
+    """A response, together with the send time of the first attempt that may have taken effect."""
 
     result: Result
     sent_at: float
@@ -216,8 +212,8 @@ class Caller:
             caller.end_call(before)
 
     def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
-        """Mark the current thread as no longer inside a call, and close idle connections if the
-        process may be forked.
+        """Record that this thread's call has finished. In uWSGI's master process, also close idle
+        connections, because that process can fork at any time.
         """
         self.nesting.leave(before)
         self.prepare_for_fork()
@@ -230,10 +226,10 @@ class Caller:
             backend.disconnect_if_idle(self.lock, self._channels, self.nesting)
 
     def here(self) -> "Caller":
-        """Return the `Caller` object through which the current thread should send its call.
+        """Return the `Caller` object that the current thread must use to send a request.
 
-        This is normally `self`. If the new call interrupted another call on the same thread, as
-        from a signal handler, return a spare `Caller` with separate connections.
+        This is normally `self`. However, a signal handler may call the client in the middle of
+        another client call. Such a nested call gets a second `Caller` with its own connections.
         """
         if is_finalizing():
             check_python()
@@ -258,12 +254,12 @@ class Caller:
         attempt_s: float | None = None,
         of_cluster: int = 0,
     ) -> Answered[Response]:
-        """Send a request with retries, without checking its size. `effect` determines whether a
-        retry is safe.
+        """Send a request with retries. The request's size is not checked.
 
-        The caller must first select this object with `here` and call `nesting.enter`. If
-        `of_cluster` is a nonzero cluster ID that differs from the current cluster's ID, raise
-        SessionExpired without sending.
+        Call this method on the object that `here()` returns, after `nesting.enter()`.
+
+        A nonzero `of_cluster` is the ID of the only cluster for which the request is valid. If the
+        client's cluster has a different ID, the method raises SessionExpired and sends nothing.
         """
 
         def send(channel: backend.Channel, left_s: float) -> Awaitable[Response]:
@@ -412,11 +408,10 @@ class Caller:
         return None if asks_first else (address, channel)
 
     async def reach(self, attempts: Attempts) -> str:
-        """Choose an endpoint for the next attempt. Unless the endpoint is connected and has
-        responded recently, send it a status request first.
+        """Choose an endpoint for the next attempt, and check that the endpoint is alive.
 
-        The status request detects a dead connection before the client sends a request that cannot
-        be retried.
+        The check is a status request, and is skipped if the endpoint is connected and has responded
+        recently. It keeps the client from sending a non-retryable request over a dead connection.
         """
         before = self.nesting.enter()
         try:
@@ -462,8 +457,8 @@ class Caller:
             self.learn(address, kv_pb2.ResponseHeader())
             return
         wanted = self.config.cluster
-        # A current node of another cluster would have rejected the status request. A wrong name
-        # here therefore means that the node is too old to check cluster names.
+        # Up-to-date nodes reject a status request that names the wrong cluster. This node accepted
+        # the request, so a name mismatch means that it is too old to check cluster names.
         if wanted and status.cluster_name != wanted:
             text = (
                 f"cannot verify that {address} belongs to cluster {wanted}, because the node is "
@@ -498,8 +493,8 @@ class Caller:
             raise attempt_failed(error, address) from error
         self._learn_from(result, address)
         if attempts.effect is Effect.IDENTIFIED and attempts.maybe_applied_at is not None:
-            # An earlier attempt may have been applied, in which case this response is that
-            # attempt's stored result. Report the earlier send time.
+            # The mutation may already have been applied by an earlier attempt, so report the send
+            # time of that attempt.
             sent_at = attempts.maybe_applied_at
         return Answered(result, sent_at)
 
@@ -583,8 +578,8 @@ class Caller:
             return
         with self.lock:
             self.config, self.now = config, config.clock
-            # Keep the same endpoint addresses, because calls in progress will still look up their
-            # state.
+            # The new endpoint tracker needs the old addresses, because calls in progress still
+            # refer to those addresses.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
             self._budget = RetryBudget()
             channels = list(self._channels.values())

@@ -76,10 +76,10 @@ class Discovery:
             self._due.set()
 
     async def stop(self) -> None:
-        """Stop polling, and wait for the polling task to finish.
+        """Stop polling the member list, and wait for the polling task to finish.
 
-        If this method interrupted another call, as from a signal handler, do not wait: the
-        interrupted call may be blocking the polling task.
+        The wait is skipped if this method runs inside another client call, for example in a signal
+        handler. Waiting there could deadlock.
         """
         self._stopped.set()
         self._due.set()

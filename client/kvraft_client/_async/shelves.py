@@ -11,17 +11,18 @@ from kvraft_client.environment import boot_time
 from kvraft_client.errors import KvraftError, LeaseNotFound, Unavailable
 
 SHARED_FROM_S = 3_600.0
-"""A stored result uses a shared lease if it must be kept for at least this many seconds. A result
-that is kept for less time gets its own TTL, which expires more precisely.
+"""Stored results that are kept for at least this many seconds share leases. Other results get an
+individual TTL, which expires more precisely.
 """
 KEYS = 1_000
 """Maximum number of keys on one shared lease. The number is limited because the store deletes all
 of a lease's keys in one step when the lease expires.
 """
 FILLED_FOR = 0.01
-"""New keys are attached to a shared lease only during this fraction of its TTL. The lease is then
-renewed once, so that every key lasts for the full TTL. If the process dies before that renewal,
-keys expire early by up to this fraction.
+"""A shared lease accepts new keys only for this fraction of its TTL after its creation.
+
+The lease is then renewed once, so that even its newest key lasts for the full TTL. If the process
+dies before that renewal, keys expire slightly early.
 """
 
 
@@ -33,8 +34,8 @@ class _SharedLease:
 
 
 class AsyncLeasePool:
-    """The leases that one process shares among stored results. For each retention period, one lease
-    accepts new keys.
+    """A pool of leases, each of which expires many stored results. New results with the same
+    retention period are attached to the same lease.
     """
 
     def __init__(self, kv: AsyncClient) -> None:

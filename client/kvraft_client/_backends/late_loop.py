@@ -30,9 +30,10 @@ if TYPE_CHECKING:
 _LOG = logging.getLogger("kvraft_client")
 POLL_SHARE = 0.1
 """Interval at which the watchdog thread checks the event loop, as a fraction of the shortest lease
-TTL. The loop is considered blocked if it does not run a callback within one interval. Leases are
-renewed after each third of their TTL, so about half of the TTL is left when a blocked loop is
-detected.
+TTL.
+
+The loop counts as blocked if it runs no callback for one interval. With this value, a blocked loop
+is detected while every lease still has about half of its TTL left.
 """
 
 
@@ -95,22 +96,21 @@ class LoopWatchdog:
     """A watchdog thread that keeps a client's leases and locks alive while its event loop is
     blocked.
 
-    The thread maintains only leases and locks that the program has already acquired. If the store
-    grants a lock to a waiting coroutine while the loop is blocked, the thread lets the lock pass to
-    the next waiter, because the coroutine cannot use the lock.
+    Lock requests that are still waiting are not kept alive. A blocked coroutine could not use the
+    lock, so the lock should go to the next waiter.
     """
 
     def __init__(self, caller: Connections) -> None:
         self._caller = caller
         config = caller.config
-        # Disable the watchdog if the application supplied its own `network` function, because that
-        # function opens asyncio channels, which a thread cannot use.
+        # The watchdog is disabled if the application passed a custom channel factory (`network`).
+        # That factory opens asyncio channels, which the watchdog thread cannot use.
         self._limit_s = config.max_block_s if config.network is None else 0.0
         self._leases: set[HeldLease] = set()
         self._grants: set[Grant] = set()
         self._shortest_s = ATTACH_S
-        """The shortest TTL of all leases, or the time that the store allows for confirming a newly
-        granted lock if that is shorter.
+        """The shortest deadline that the watchdog must meet, in seconds: either a lease's TTL or
+        the store's time limit for confirming a new lock.
         """
         self._loop: asyncio.AbstractEventLoop
         self._is_watching = False
@@ -126,9 +126,10 @@ class LoopWatchdog:
             self._news.set()
 
     def confirm(self, grant: Grant) -> None:
-        """Register a newly granted lock, so that the thread confirms it to the store if the event
-        loop is blocked. This is needed only if the application supplied the lease, because renewing
-        such a lease does not confirm the lock.
+        """Register a new lock that the client must still confirm to the store. If the event loop is
+        blocked, the watchdog thread sends the confirmation.
+
+        A lock with its own lease needs no registration, because a lease renewal confirms that lock.
         """
         self._look_after(self._grants, grant)
 
@@ -177,8 +178,8 @@ class LoopWatchdog:
                 self._renew_while_blocked(turned, asked_at)
 
     def _pause_s(self) -> float:
-        """Stop tracking leases that are lost and locks that no longer need confirmation. Return the
-        seconds until the next check of the event loop, or 0 if the watchdog thread should exit.
+        """Return the seconds until the next check of the event loop, or 0 if the watchdog thread
+        should exit. Also forget lost leases, and locks that no longer need a confirmation.
         """
         with self._caller.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
@@ -217,11 +218,10 @@ class LoopWatchdog:
             pass
 
     def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
-        """Renew each lease that is due for renewal or has not been renewed since the event loop
-        blocked. Also confirm newly granted locks to the store.
+        """Renew leases and confirm newly granted locks on behalf of the blocked event loop.
 
-        A lease that has expired in the store is skipped. The event loop reports that loss to the
-        program later.
+        Every lease is renewed once right away, and then whenever its renewal is due. Expired leases
+        are ignored here; the event loop reports them when it resumes.
         """
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
         due = [

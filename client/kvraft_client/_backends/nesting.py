@@ -22,13 +22,13 @@ class Nesting(threading.local):
     servants: "WeakSet[threading.Thread]"
     """The threads that do gRPC's I/O for these connections."""
     _callers: set[object]
-    """The activities that may be using a gRPC thread: the IDs of threads that are inside a call,
-    and the streams that have not received a message yet.
+    """The IDs of the threads that are inside a client call, and the streams that are waiting for
+    their first message. While this set is not empty, gRPC may start new I/O threads.
     """
 
     inside = True
-    """Whether this thread is inside a call. The default is True, to be safe if a `__del__` method
-    calls the client before `__init__` has run on this thread.
+    """Whether this thread is inside a client call. True is the safe default, because a `__del__`
+    method may call the client before this thread's state has been initialised.
     """
 
     def __init__(self) -> None:
@@ -37,8 +37,8 @@ class Nesting(threading.local):
             self.servants, self._callers = WeakSet(), set()
         thread = threading.current_thread()
         serves = isinstance(thread, Serving) and thread.serves is self
-        # gRPC may have just started this thread for a pending call. Such a thread is not registered
-        # yet, so recognise it by its call stack.
+        # This may be an I/O thread that gRPC has just started. Such a thread can be recognised only
+        # by its call stack.
         self.inside = serves or (bool(self._callers) and _is_of_grpc())
         self._is_servant = False
 
@@ -51,13 +51,13 @@ class Nesting(threading.local):
             self.servants.add(threading.current_thread())
 
     def expect(self, stream: object) -> None:
-        """Register a stream that has just started, because gRPC may handle its first message on a
-        thread that is not registered yet.
+        """Record that a stream has started. Until the stream's first message, any new thread may be
+        one of gRPC's I/O threads.
         """
         self._callers.add(stream)
 
     def heard(self, stream: object) -> None:
-        """Unregister a stream after its first message, or after it has closed."""
+        """Record that a new stream has received its first message or has closed."""
         self._callers.discard(stream)
 
     def enter(self) -> bool:
@@ -88,8 +88,8 @@ def _is_of_grpc() -> bool:
 
 
 class Serving(threading.Thread):
-    """A thread that does I/O for a client's connections. A call on those connections must never run
-    on this thread, because the call would wait for itself.
+    """A thread that does the I/O for a client's connections. A client call made on this thread must
+    use other connections, or it would deadlock.
     """
 
     def __init__(self, run: Callable[[], None], name: str, serves: Nesting) -> None:

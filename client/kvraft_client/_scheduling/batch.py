@@ -50,14 +50,15 @@ class _OnTime:
 class Batch:
     """The due runs of one job, which this process executes one after another.
 
-    The whole batch counts as one running instance toward APScheduler's `max_instances`. A batch has
-    several runs if the job's `coalesce` option is off. A batch without runs only reports missed or
-    skipped fire times to the scheduler's listeners.
+    A batch can hold several runs if the job's `coalesce` option is off. It still counts as one
+    instance toward APScheduler's `max_instances`.
+
+    An empty batch is used to report missed or skipped runs to the scheduler's listeners.
     """
 
     max_instances: ClassVar[float] = inf
-    """No limit, which disables APScheduler's per-process check of concurrent job instances. The
-    job's real limit has already been enforced across all processes.
+    """Set to infinity to disable APScheduler's per-process limit on concurrent runs. kvraft
+    enforces the job's real `max_instances` across all processes.
     """
     job: Any
     jobstore: str

@@ -20,14 +20,14 @@ from kvraft_client.errors import InvalidRequest, KvraftError
 from kvraft_client.schedules import RETRY_S, Record, Schedule
 
 PATIENCE = timedelta(minutes=4)
-"""A job that is delayed by a store outage or a full thread pool is not reported as missed, unless
-the delay exceeds its misfire grace time by more than this limit.
+"""Extra time, on top of a job's misfire grace time, by which a store outage or a full thread pool
+may delay the job before it is reported as missed.
 """
 FAULT_PAUSE = timedelta(minutes=1)
 """Delay before retrying a job after a job-specific error, such as an exception in its trigger."""
 STALLED = timedelta(seconds=1)
-"""If the local APScheduler is this late in submitting a due job, it is assumed to be stopped or
-hung. This process then leaves the job to other processes.
+"""If this process's APScheduler has not submitted a job this long after the job became due, the
+scheduler is assumed to be stopped or hung. The job is then left to other processes.
 """
 AT_ONCE = 16
 """Maximum number of jobs whose store requests are in flight at the same time."""
@@ -102,9 +102,7 @@ class Dispatcher:
                 self._logger.exception("Job %r cannot be scheduled", notice.key[1])
 
     def _select(self, now: datetime) -> list[Timeline]:
-        """Return the due jobs that can be handled now. If several jobs share a record in the store,
-        only the first job is considered.
-        """
+        """Return the due jobs that can be handled now, with at most one job for each job name."""
         ready: list[Timeline] = []
         names = set()
         for timeline in self.due:
@@ -119,9 +117,10 @@ class Dispatcher:
     def _is_ready(self, timeline: Timeline, now: datetime, ahead: int) -> bool:
         if timeline.is_over:
             return True
-        # Leave the job to other processes if no thread is free here, with two exceptions. A one-off
-        # job without an ID must be queued here, because no other process may have it. A job that
-        # has reached `max_instances` needs no thread, because its run will be skipped.
+        # If this process has no free thread, leave the job to other processes. Exceptions:
+        # - A one-off job without an ID is queued here, because it may exist only in this process.
+        # - A job that has reached `max_instances` is handled here, because skipping needs no
+        #   thread.
         own = sum(not each.is_over for each in timeline.batches.values())
         may_start = timeline.next <= now and own < timeline.job.max_instances
         if may_start and not timeline.is_private and not self._host.has_room(timeline.job, ahead):
@@ -172,8 +171,8 @@ class Dispatcher:
             return not (timeline.is_removed and is_stored) or self._schedule.write(
                 record, state=forgotten
             )
-        # If the job became due only after it was selected, defer it to the next iteration, which
-        # checks that a thread is free.
+        # A job that became due just now waits for the next loop iteration, because the dispatcher
+        # has not yet checked that a thread is free for it.
         if was_due and timeline.next <= now:
             self._fire(timeline, record, now)
         return False
@@ -253,8 +252,8 @@ class Dispatcher:
         candidates = {*record.state.get("running", ()), record.last_key.text} - {None}
         found = []
         for at in sorted(candidates):
-            # Check this process's own runs in memory, because their records in the store may be
-            # outdated after an outage.
+            # For this process's own runs, use the in-memory state, because the stored records may
+            # be outdated after an outage.
             own = timeline.batches.get(at)
             if self._schedule.is_running(timeline.name, at) if own is None else not own.is_over:
                 found.append(at)

@@ -24,10 +24,9 @@ def name_of(job: Any) -> str:
     If the application gave the job an ID, that ID is the job's name. Otherwise, the name is built
     from the job's function, arguments and trigger, converted to text.
 
-    Within one process, two jobs can share a name only if their schedules differ in one of these
-    ways:
+    Two jobs in one process may have the same name only in these cases:
 
-    - They run on different dates.
+    - They are one-off jobs with different dates, or only one of them is a one-off job.
     - Their date ranges do not overlap.
     - They have cron triggers in different time zones.
 
@@ -35,8 +34,8 @@ def name_of(job: Any) -> str:
         job: The APScheduler job.
 
     Raises:
-        InvalidRequest: The job needs an ID, because its function is a lambda or a partial function,
-            or an argument prints its memory address.
+        InvalidRequest: The job has no ID, and no stable name can be built. This happens if the
+            function is a lambda or a partial, or if an argument's `repr` contains a memory address.
     """
     if has_id(job):
         return str(job.id)
@@ -57,8 +56,8 @@ def recurs(trigger: Any) -> bool:
 
 
 def can_share_record(trigger: Any, other: Any) -> bool:
-    """Return whether two jobs may use the same name in the store, which requires that their
-    triggers fire at different times.
+    """Return whether two triggers fire at different times, so that their jobs may have the same
+    name in the store.
     """
     if not recurs(trigger) or not recurs(other):
         return describe(trigger) != describe(other)
@@ -73,7 +72,9 @@ def _ends_before(trigger: Any, other: Any) -> bool:
 
 
 def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
-    """Return whether the application set a job's first fire time, overriding the trigger."""
+    """Return whether a job's first fire time was set explicitly by the application, rather than
+    computed by the job's trigger.
+    """
     if first.timestamp() <= now.timestamp():
         return True
     if not isinstance(trigger, CronTrigger | IntervalTrigger):

@@ -20,12 +20,14 @@ from kvraft_client.schedules import Record, Schedule
 
 _LOG = logging.getLogger("kvraft_client")
 RENEW_S = 3 * 3_600.0
-"""Interval at which a Celery beat process registers its schedule entries in the store again."""
+"""Interval at which a Celery beat process renews the registration of its schedule entries in the
+store.
+"""
 DECLARED_S = 2 * RENEW_S
 """Time until the registration of a schedule entry expires, unless its beat process renews it."""
 ABSENT_S = 6 * 3_600.0
-"""A schedule entry counts as removed once a running beat process has seen its registration stay
-expired for this long.
+"""If no Celery beat process has had a schedule entry registered for this many seconds, the entry
+counts as removed. Only time during which the checking process was running is counted.
 """
 BATCH = 25
 """Maximum number of entries that one transaction updates."""
@@ -50,8 +52,8 @@ class Roster:
     def declare(self, name: str, task: str, since: datetime, now: datetime) -> datetime:
         """Register a schedule entry in the store, and return the entry's last run time.
 
-        If the entry is new or was added again, the time `since` is stored as its last run time.
-        Otherwise every restart of the beat process would postpone the entry's first run.
+        A new or re-added entry gets `since` as its last run time. That time is stored, so that
+        restarting Celery beat does not postpone the entry's first run.
         """
         while True:
             record, last = self._find(name, task, now)
@@ -67,8 +69,8 @@ class Roster:
     def _find(self, name: str, task: str, now: datetime) -> tuple[Record, datetime | None]:
         """Return a schedule entry's record in the store, and the entry's last run time.
 
-        If another running beat process uses the same entry name for a different task, this entry
-        permanently gets a separate record named `ENTRY (TASK)`.
+        Two running beat processes may use the same entry name for different tasks. The second entry
+        is then stored, permanently, under the name `ENTRY (TASK)`.
         """
         common = self._schedule.read(name, now)
         own = self._schedule.read(f"{name} ({task})", now)
@@ -89,11 +91,11 @@ class Roster:
         return own, common.last
 
     def renew(self, now: datetime, *, is_closing: bool = False) -> None:
-        """Extend the registration of this process's schedule entries, and detect removed entries.
+        """Renew the registration of this process's schedule entries, and mark abandoned entries as
+        removed. A removed entry keeps its last run time.
 
-        At shutdown (`is_closing`), the registrations of this process expire immediately instead.
-        Entries that no process registered while this process ran are then marked as removed. The
-        last run time of a removed entry is kept.
+        At shutdown (`is_closing`), this process's registrations expire immediately instead. An
+        entry then counts as abandoned if it was unregistered for this process's whole lifetime.
         """
         own, found, changes = set(self.declared.values()), set(), []
         for job, stored in self._schedule.states():

@@ -54,7 +54,9 @@ class Timeline:
     is_removed: bool = False
     """Whether the application has removed the job."""
     batches: dict[str, Batch] = field(default_factory=dict)
-    """The job's recent executions in this process, keyed by their last fire time."""
+    """The batches of runs that this process recently started for the job. The key is the latest
+    fire time in the batch.
+    """
     retry_at: datetime = LONG_AGO
     read_at: datetime | None = None
     name: str = field(init=False)
@@ -64,7 +66,7 @@ class Timeline:
     """The job's next fire time, which all scheduler processes share through the store."""
     _zone: tzinfo | None = None
     _last: str | None = None
-    """The job's last run time, as it was when the next fire time was computed."""
+    """The last run time from which the job's next fire time was computed."""
 
     def __post_init__(self) -> None:
         self.name, self.trigger = name_of(self.job), self.job.trigger
@@ -85,8 +87,10 @@ class Timeline:
 
     @property
     def is_private(self) -> bool:
-        """Whether this is a one-off job without an ID. `max_instances` is not enforced across
-        processes for such a job, because identical jobs in other processes may be unrelated.
+        """Whether this is a one-off job without an ID.
+
+        Such a job may be unrelated to an identical job in another process, so its `max_instances`
+        applies only within this process.
         """
         return not self.recurs and not has_id(self.job)
 
@@ -103,8 +107,8 @@ class Timeline:
         return max(min(self.next, self.read_at + REREAD), self.retry_at)
 
     def follow(self, record: Record, now: datetime) -> bool:
-        """Update the job's next fire time from its record in the store. Return True if that record
-        is outdated and must be rewritten.
+        """Update the job's next fire time from the job's stored record. Return True if the caller
+        must write the new fire time back to the store.
         """
         state, last, last_text = record.state, record.last, record.last_key.text
         if not self.recurs:
@@ -116,21 +120,19 @@ class Timeline:
             self.next = stored = _parse(state["next"])
             self._last = state["last"]
         elif is_new and state:
-            self._last = last_text  # after a trigger change, do not make up for past fire times
-        # The key with the last run time can change independently of the job's other stored state.
-        # This happens if a process with release 0.3.0 or with a different trigger runs the job, or
-        # if an operator deletes the key.
+            self._last = last_text  # the trigger has changed, so do not catch up on missed runs
+        # The job's last run time is stored in a separate key, which may have changed on its own. An
+        # operator may have deleted that key, or the job may have been run by a process with kvraft
+        # 0.3.0 or with a different trigger.
         has_moved, self._last = self._last != last_text, last_text
         if has_moved or (last is not None and last >= self.next):
             self.next = self.after(last, now)
         if self.requested is not None:
-            # The application may request an early run, for example with `next_run_time=now`. If
-            # every process did so at startup, the job would run repeatedly. An earlier time is
-            # therefore accepted only if the job has never run.
+            # An application may ask for an early run at startup, as with `next_run_time=now`. Allow
+            # that only if the job has never run, or each new process would run the job again.
             self.next = self.requested if last is None else max(self.next, self.requested)
-        # If two processes have different triggers for the job, they must not overwrite each other's
-        # stored state forever. A process therefore replaces another trigger's state only on its
-        # first read.
+        # If the stored state belongs to a different trigger, overwrite it only on the first read.
+        # Otherwise, two processes with different triggers would overwrite each other forever.
         return (is_new or is_same) and (has_moved or self.next != stored)
 
     def fire_times(self, now: datetime) -> tuple[list[datetime], datetime]:
@@ -179,14 +181,16 @@ class Timeline:
         given = previous and self.local(previous), self.local(now)
         at: datetime | None = self.trigger.get_next_fire_time(*given)
         if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
-            # When daylight saving time ends, one local hour occurs twice. Adding jitter resets
-            # `datetime.fold`, which moves a time from the second occurrence to the first. Restore
-            # `fold` from a copy of the trigger that has no jitter.
+            # When daylight saving time ends, one local hour occurs twice, and `datetime.fold` tells
+            # the two apart. APScheduler loses `fold` when it adds jitter, so get the correct value
+            # from a copy of the trigger without jitter.
             plain = copy(self.trigger)
             plain.jitter = None
             slot = plain.get_next_fire_time(*given)
             is_new = previous is None or slot.timestamp() > previous.timestamp()
-            at = at.replace(fold=slot.fold) if is_new else slot  # never repeat a cron time
+            # If the time without jitter is not after the previous fire time, drop the jitter.
+            # Otherwise the job could fire twice for the same cron time.
+            at = at.replace(fold=slot.fold) if is_new else slot
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:

@@ -46,35 +46,34 @@ class Notice:
     job: Any = None
     """The APScheduler job, or None if it was removed or belongs to another executor."""
     next_run_time: datetime | None = None
-    """The job's next fire time, or None if the job is paused or finished. If the job was just
-    submitted to the executor, this is the earliest of its due fire times.
+    """The job's next fire time, or None if the job is paused or finished. For a job that was just
+    submitted to the executor, this is its earliest due fire time instead.
     """
     submitted: datetime = LONG_AGO
     """The latest fire time for which APScheduler has passed the job to the executor."""
     is_final: bool = False
-    """Whether the trigger in this process has finished. The store may still hold a due fire
-    time.
+    """Whether the job's trigger has no more fire times in this process. A run may still be due
+    according to the store.
     """
 
 
 class Timelines:
-    """The fire time trackers (`Timeline`) of each job, oldest first.
+    """Tracks the fire times of all jobs, with one `Timeline` object for each version of a job.
 
-    Changing a job closes its tracker and creates a new tracker. A closed tracker is kept until its
-    remaining due runs have been handled.
+    Changing a job starts a new `Timeline`. The old one is kept until its due runs are handled.
     """
 
     def __init__(self) -> None:
         self._by_key: dict[tuple[str, str], list[Timeline]] = {}
         self._by_name: dict[str, list[Timeline]] = {}
         self._paused: dict[tuple[str, str], Timeline] = {}
-        """The last schedule of each paused job. It is kept so that a later removal of the job can
-        be recorded in the store.
+        """The last `Timeline` of each paused job. If a paused job is removed, its `Timeline` is
+        needed to record the removal in the store.
         """
 
     def __iter__(self) -> Iterator[Timeline]:
-        """Yield the oldest schedule of each job, because runs that were due before the job was
-        changed must be executed first.
+        """Yield the oldest `Timeline` of each job. If a job was changed, the runs that were due
+        under its old schedule must be executed first.
         """
         return (timelines[0] for timelines in self._by_key.values())
 
@@ -97,8 +96,8 @@ class Timelines:
         if timeline is None:
             return
         timeline.job = notice.job
-        # A polled job may show a change whose modification event has not arrived yet. Keep the old
-        # fire time, so that the event is still recognized as a change.
+        # Polling the job store can reveal a change before APScheduler's modification event arrives.
+        # Ignore the polled fire time, or that event would appear to change nothing.
         if notice.change is not Change.POLLED:
             timeline.local_next = notice.next_run_time
         if notice.change is Change.SUBMITTED:
@@ -142,7 +141,7 @@ class Timelines:
         return timeline
 
     def _namesakes(self, timeline: Timeline) -> list[Timeline]:
-        """Return the active schedules of other jobs that have the same name in the store."""
+        """Return the active `Timeline` objects of other jobs with the same job name."""
         return [
             each
             for each in self._by_name.get(timeline.name, ())

@@ -134,8 +134,8 @@ class Announcement(ProcessLocal):
 
 
 def _end(lease: Lease) -> None:
-    # Reading `lost` marks the lease as monitored, so that leaving its block does not warn about an
-    # unnoticed loss.
+    # A lease warns on exit if it was lost and the program never checked for the loss. Reading
+    # `lease.lost` counts as a check, and so suppresses the warning.
     _ = lease.lost
     lease.__exit__(None, None, None)
 

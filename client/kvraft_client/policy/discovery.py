@@ -1,8 +1,8 @@
 """Decides which endpoints a client with `discover=True` uses.
 
-An address is added only after a node of the client's cluster has responded there. An address is
-dropped only based on a member list that a quorum has confirmed. Stale lists and unreachable
-addresses therefore never delay a call.
+The client adds an address only after a node of its cluster has responded there. It drops an address
+only if a quorum has confirmed the member list that makes the address obsolete. As a result, stale
+member lists and unreachable addresses never delay a call.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from kvraft_client.policy.retry import OTHER_CLUSTER, Failure
 
 REFRESH_S = 3.0
-"""Maximum interval between polls of the member list. Replacing a member takes more than a second,
-so all three members of a cluster cannot be replaced between two polls.
+"""Maximum interval between polls of the member list. Replacing a member takes over a second, so a
+three-node cluster cannot replace all of its members between two polls.
 """
 PAUSE_MIN_S = 0.25
 """Minimum interval between polls of the member list, even if many calls fail. An election takes
@@ -48,10 +48,9 @@ def is_hint(failure: Failure) -> bool:
 
 
 def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str]:
-    """Return the addresses that the client should contact to learn which node is listening there.
+    """Return the addresses to probe, in order to learn which node listens at each of them.
 
-    As long as any member has no working address, the result also includes the addresses that the
-    application configured.
+    If some member is unreachable, the addresses from the client's configuration are included.
     """
     if heard.confirmed is None:
         return [each for each in dict.fromkeys((*given, *heard.hearsay)) if not used.get(each)]
@@ -72,11 +71,10 @@ def to_use(given: Sequence[str], used: Names, heard: MemberReport, checked: Name
 
 
 def _of_members(given: Sequence[str], names: Names, members: Mapping[str, str]) -> Names:
-    """Return the addresses at which current members can be reached.
+    """Return the known addresses that belong to current members.
 
-    An address that the application configured is kept even if the member advertises a different
-    address, because the configured address may belong to a proxy. If a member's advertised address
-    is unknown, its previous address is kept.
+    An address is dropped if its member now advertises a different address. Addresses from the
+    client's configuration are exempt from this rule, because they may lead through a proxy.
     """
     return {
         address: name

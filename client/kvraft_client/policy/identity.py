@@ -43,16 +43,17 @@ unknown outcome. The oldest session is dropped first.
 """
 
 ACKS_A_WINDOW = 32
-"""Each request acknowledges earlier results, so that the store can discard them. Discarding costs
-work on every node, so concurrent calls advance the acknowledgement only this many times per window
-of sequence numbers. Sequential calls always acknowledge the previous call.
+"""How many times per window of sequence numbers the client lets the store discard old results.
+
+Discarding costs work on every node, so concurrent calls acknowledge their results in batches. With
+sequential calls, each request acknowledges the previous result.
 """
 
 
 @dataclass(slots=True)
 class Ticket:
-    """A mutation's request ID, plus an acknowledgement: the store may discard the stored results of
-    all sequence numbers below `first_unacked`.
+    """The session fields of a mutation: its request ID, and `first_unacked`. The store may discard
+    the results of all mutations with a sequence number below `first_unacked`.
     """
 
     session_id: int
@@ -87,8 +88,9 @@ class SessionWindow:
 
     @property
     def has_room(self) -> bool:
-        """Whether the session's window of sequence numbers has room for another mutation. If the
-        oldest unacknowledged mutation has an unknown outcome, only half of the window is used.
+        """Whether the session can take another mutation without exceeding its limit on
+        unacknowledged mutations. The limit is halved while the outcome of the oldest one is
+        unknown.
         """
         first = self.first_unacked
         limit = self._window // 2 if first in self._unresolved else self._window

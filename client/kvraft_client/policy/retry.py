@@ -51,12 +51,12 @@ class Failure:
     during the endpoint's health check.
     """
     reason: str | None = None
-    """A field of the error details that the store attaches to its errors. None if the error came
-    from gRPC or the network.
+    """Taken from the structured details of the store's error. None for a gRPC or network error,
+    which has no such details.
     """
     outcome: Outcome | None = None
-    """A field of the error details that the store attaches to its errors. None if the error came
-    from gRPC or the network.
+    """Taken from the structured details of the store's error. None for a gRPC or network error,
+    which has no such details.
     """
     leader: str | None = None
     """The leader's name, if the store sent it."""
@@ -83,9 +83,8 @@ class Failure:
 
 
 OWN_TRIES = 8
-"""Number of retries per call that are exempt from the client-wide rate limit for retries. With
-backoff, these retries span about a second, which covers a leader election. The exemption does not
-apply if the store is overloaded.
+"""Number of retries per call that bypass the client's retry rate limit, unless the store is
+overloaded. These retries take about a second, which is enough for a leader election.
 """
 BURST = 500
 """Number of retries that the client-wide rate limit allows in a burst, enough for 64 callers to
@@ -157,11 +156,10 @@ class Endpoints:
     """
 
     def __init__(self, addresses: Sequence[str], quiet_s: float) -> None:
-        """Initially prefer the first address.
+        """Start with the first address as the preferred endpoint.
 
-        If an endpoint has been idle for `quiet_s` seconds, the client sends it a status request
-        before a mutation. This check costs a round trip. In return, a dead endpoint causes a safe
-        failover instead of a mutation with an unknown outcome.
+        After `quiet_s` idle seconds, an endpoint gets a health check before the next mutation.
+        Without the check, a mutation sent to a dead endpoint would have an unknown outcome.
         """
         if not addresses:
             raise ValueError("at least one endpoint is needed")
@@ -192,11 +190,11 @@ class Endpoints:
         return {address: self._known[address].name for address in self.addresses}
 
     def use(self, names: Mapping[str, str | None]) -> None:
-        """Replace the endpoints in use. `names` maps each address to the node of this cluster that
-        responded there, or to None.
+        """Replace the endpoints in use. `names` maps each address to its node's name, or to None if
+        the name is unknown.
 
-        The state of removed endpoints is reset. Otherwise, another cluster that reuses their
-        addresses could be mistaken for a restored copy of this cluster.
+        Everything known about a removed endpoint is forgotten. If another cluster later reuses the
+        address, the client then cannot mistake that cluster for a restored copy of its own.
         """
         for address in self._known.keys() - names.keys():
             self._known[address] = _EndpointState()
@@ -209,11 +207,11 @@ class Endpoints:
             self._current = self.addresses[0]
 
     def patience(self, jitter: float) -> float:
-        """Return a factor between 1 and 2 by which to extend the timeout of the client's first
-        connection. `jitter` is a random number in [0, 1).
+        """Return a random factor between 1 and 2 for the timeout of the client's first connection.
+        `jitter` is a random number in [0, 1).
 
-        A node responds slowly when a thousand clients start together. Random timeouts keep those
-        clients from all failing over at the same moment.
+        When many clients start together, the node responds slowly. With equal timeouts, they would
+        all fail over at the same moment.
         """
         is_new = all(each.name is None for each in self._known.values())
         return 1 + jitter if is_new else 1.0
@@ -285,9 +283,9 @@ class Endpoints:
     def is_of(self, address: str, cluster_id: int) -> bool:
         """Record an endpoint's cluster ID, and return whether the client may use the endpoint.
 
-        An endpoint of a different cluster is normally a configuration mistake, and is not used.
-        However, if more of the client's endpoints have changed to the new cluster ID than still
-        report the old ID, the cluster was restored or recreated. The client then adopts the new ID.
+        An endpoint with a different cluster ID is normally misconfigured, and is not used. The
+        exception is a restored or recreated cluster: once the endpoints that switched to the new ID
+        outnumber those that still have the old ID, the client adopts the new ID.
         """
         known = self._known[address]
         if cluster_id == 0 or known.cluster_id == cluster_id == self.cluster_id:
@@ -330,11 +328,10 @@ class Endpoints:
             self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - same class
 
     def leader_is(self, name: str | None, term: int, endpoint: str = "") -> None:
-        """Record the leader that a node reported in its status, unless the status is from an older
-        term.
+        """Record the leader that a node has reported. Reports from older terms are ignored.
 
-        If no known endpoint has the leader's name, the client first tries the address that the
-        leader advertises, `endpoint`.
+        `endpoint` is the leader's advertised address. The client prefers that address if it cannot
+        identify the leader among its endpoints by name.
         """
         if term >= self._term and name is not None:
             self.leader, self._leads_at = name, endpoint
@@ -351,9 +348,8 @@ class Endpoints:
     def failed(self, address: str, now: float, jitter: float) -> None:
         """Skip an endpoint for a while, because it was unreachable or timed out.
 
-        `jitter` is a random number in [0, 1) that varies the delay, so that clients do not all
-        retry the endpoint at once. All calls that fail on one broken connection count as one
-        failure.
+        If one broken connection makes several calls fail, only one failure is counted. `jitter`, a
+        random number in [0, 1), keeps clients from all returning to the endpoint at once.
         """
         known = self._known[address]
         if now >= known.avoid_until:
@@ -388,24 +384,23 @@ class RetrySettings:
     waiting much longer is useless.
     """
     reserve_s: float = 0.1
-    """A rejected mutation is retried only if at least this much of the call's timeout remains, or a
-    tenth of the timeout if that is less. A later retry would probably time out, which would turn a
-    definite rejection into an unknown outcome.
+    """Minimum time that a call must have left for a rejected mutation to be retried. Capped at a
+    tenth of the call's timeout.
+
+    With less time, the retry would probably time out, and leave the mutation's outcome unknown.
     """
     rounds_free: int = 16
     rounds_per_s: float = 10.0
-    """Limits the number of backoffs of one call to `rounds_free` plus this number for each second
-    of the call's timeout. Without a limit, a series of very short random delays could cause
-    hundreds of retries per second.
+    """Number of backoffs that a call may make per second of its timeout, in addition to
+    `rounds_free`. The limit keeps short random delays from causing hundreds of retries per second.
     """
     awaits_settings: bool = False
     """Whether to keep retrying when all endpoints fail TLS verification. This lets a watch survive
     until an expired certificate is replaced.
     """
     resend_s: float = 300.0
-    """Seconds after the first attempt during which a mutation may be retried with the same request
-    ID. This is half the time for which the store remembers an idempotency key. After the store has
-    forgotten the key, a retry could apply the mutation twice.
+    """Seconds after the first attempt during which a mutation may be retried. The store remembers
+    an idempotency key for twice this long, so a retry can never apply the mutation twice.
     """
 
     def attempt_limit(self, effect: Effect, left_s: float) -> float:
@@ -432,8 +427,8 @@ _RETRYABLE = frozenset(
         OLDER_NODE,
     }
 )
-"""The failure reasons that a retry may resolve. A read of a future revision (FUTURE) is not
-retried, because the node has already checked the latest revision with the leader.
+"""The failure reasons that a retry may resolve. FUTURE (the requested revision does not exist yet)
+is not among them, because the node has already asked the leader for the latest revision.
 """
 _RETRYABLE_CODES = frozenset(
     {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN", "ABORTED", "DATA_LOSS"}
@@ -464,8 +459,8 @@ _SETTLED = frozenset(
         "TOO_MANY_GUARDS",
     }
 )
-"""Rejection reasons that prove that no attempt with the same request ID was applied. Any other
-rejection concerns only the latest attempt, so an earlier attempt may still have been applied.
+"""Rejection reasons that prove that the mutation was never applied, not even by an earlier attempt.
+With any other reason, an earlier attempt may have been applied.
 """
 _ROUNDS_SILENT = 9
 """Number of retries with backoff when a member does not respond and may still be starting. The
@@ -483,9 +478,9 @@ for only about a second, in case certificates are being replaced.
 _REFUSED = "Connection refused"
 """The phrase in a gRPC error when nothing is listening at an endpoint."""
 _ROUNDS_NO_SPACE = 2
-"""Number of retries with backoff after a NO_SPACE error. A few retries help if the leader's disk is
-full, because the leader soon transfers leadership. More retries would not help if the store has
-reached its size limit.
+"""Number of retries after a NO_SPACE error. If the leader's disk is full, another node soon takes
+over, so a retry can succeed. The number is small because no retry helps if the store has reached
+its size limit.
 """
 _ROUNDS: dict[str | None, int] = {
     "MEMBER_SILENT": _ROUNDS_SILENT,
@@ -550,8 +545,8 @@ class Attempts:
         self._first_sent_at: float | None = None
         self._sent_at = now
         self._limit_s = self._patience_s = 0.0
-        """The timeout of the last attempt, and the minimum timeout of the next attempt. The timeout
-        doubles after an attempt times out, in case the request is large and the link is slow.
+        """`_limit_s` is the timeout of the last attempt, and `_patience_s` is the minimum timeout
+        of the next. An attempt that times out doubles the timeout, to allow for slow links.
         """
 
     @property
@@ -572,10 +567,10 @@ class Attempts:
         return chosen
 
     def probe_limit(self, now: float, patience: float = 1.0) -> float:
-        """Return the timeout of the status request that checks an endpoint.
+        """Return the timeout of an endpoint's health check.
 
-        The usual timeout is multiplied by `patience`, but is not extended beyond half of the call's
-        remaining time.
+        The factor `patience` can lengthen the default timeout, up to half of the call's remaining
+        time.
         """
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
         return min(left_s, max(usual_s, min(left_s / 2, usual_s * patience)))
@@ -650,8 +645,8 @@ class Attempts:
         if failure.sent:
             return failure
         self._unreached.pop(failure.endpoint, None)
-        # The endpoint was removed from the dict above, so that the most recent failure is always
-        # the last item.
+        # After the `pop` above, this adds the endpoint at the end, so the dict stays ordered by
+        # time of failure.
         self._unreached[failure.endpoint] = failure
         telling = [each for each in self._unreached.values() if _REFUSED not in each.message]
         return telling[-1] if telling else failure
@@ -662,12 +657,12 @@ class Attempts:
         return _ROUNDS_SILENT if self._all_misfits else _ROUNDS.get(failure.reason, self._budget)
 
     def _stays_unknown(self, failure: Failure, *, before: bool) -> bool:
-        """Return whether the call's outcome is unknown after a non-retryable failure. `before` says
-        whether an earlier attempt had an unknown outcome.
+        """Return whether a call that failed with a non-retryable error may still have been applied.
+        `before` is true if an earlier attempt had an unknown outcome.
         """
         unknown = failure.outcome_of(self.effect) is Outcome.UNKNOWN
         if self.effect is not Effect.IDENTIFIED:
-            # For an idempotent request, the last attempt determines the outcome of the call.
+            # Without a request ID, only the last attempt determines the call's outcome.
             return unknown
         if failure.reason == "SESSION_EXPIRED":
             # The store rejected this attempt, so only an earlier attempt can have been applied.

@@ -63,8 +63,8 @@ _TARGETS = {
 }
 
 _NOT_OF_KEYS = ("count", "fence")
-"""The comparison targets whose argument is a prefix or a lock name. Unlike other targets, they need
-an explicit argument instead of defaulting to the request's key.
+"""The functions of the condition syntax that always need an argument: a prefix for `count`, and a
+lock name for `fence`. The other functions default to the request's key.
 """
 
 
@@ -85,11 +85,10 @@ class TextError(InvalidRequest):
 def parse_condition(
     text: str, key: bytes | None = None, *, values: Values | None = None, strict: bool = False
 ) -> Condition:
-    """Parse a condition. A comparison that names no key applies to `key`, and `:name` placeholders
-    are filled from `values`.
+    """Parse the text form of a condition.
 
-    Raises TextError, which shows the position of the mistake. With `strict`, warnings become
-    errors.
+    `key` is the default key for comparisons, and `values` fills the `:name` placeholders. Raises
+    TextError for invalid text. With `strict`, warnings become errors.
     """
     reading = _Reading(text, key, values or {}, strict=strict)
     return reading.condition(_tree(text, "condition").children[0])
@@ -164,9 +163,8 @@ message.
 
 
 def _instead(text: str, position: int) -> str:
-    """Suggest a replacement for the invalid word or operator at `position`, or return "". The
-    preceding characters are also checked, because the parser may have accepted the start of an
-    operator.
+    """Return a hint on how to correct the invalid word or operator at `position`, or "" if there is
+    no hint. An invalid operator may start up to two characters before `position`.
     """
     found = _WORD_OR_SIGN.match(text, position)
     signs = [text[max(0, position - read) : position + 1] for read in range(3)]
@@ -381,7 +379,7 @@ class _Reading:
                 for name, given in members
             }
         if tree.data == "named" and plain_bytes(given := self._given(tree.children[0])) is None:
-            # The value of a placeholder in a JSON action may also be a list or a dictionary.
+            # Inside a JSON value, a `:name` placeholder may also stand for a list or a dict.
             return given
         given = self._scalar(tree)
         return self._text_of(given, tree) if isinstance(given, bytes) else given
