@@ -37,12 +37,12 @@ PORT_STEP = 10
 MEMBER_COUNTS = (1, 3, 5, 7)
 """Allowed initial cluster sizes. Even sizes are excluded, because they add no fault tolerance."""
 NAME_BYTES_OF_SEVEN = 32
-"""Maximum node name length with seven members, so that all names fit in the peer handshake."""
+"""Maximum node name length in a seven-member cluster, so that all names fit in one handshake."""
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 OTHER_VARIABLES = re.compile(
-    # The first line matches variables that clients, `kvraft lock`, a restarting node and the tests
-    # use. The second line matches variables that Kubernetes sets for a service named kvraft.
+    # The first line of the pattern matches kvraft's own variables that are not node settings. The
+    # second line matches the variables that Kubernetes sets for a service named kvraft.
     r"KVRAFT_(ENDPOINTS|TLS_(CA|CERT|KEY)|LOCK|FENCE|GOES_ON|CHAOS_.*|OTHER_PYTHON|REGENERATE"
     r"|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
 )
@@ -59,7 +59,7 @@ VARIABLE = re.compile(r"\$[A-Za-z_{(]|%\w+%|`.+`|\{\{")
 """Matches a placeholder that a shell or a template should have expanded."""
 HOST_NAME = re.compile(r"[\w.-]+")
 NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
-"""Matches text that is not a usable path, such as a URL, a Windows path or a trailing comment."""
+"""Detects values that are not file paths: URLs, Windows paths, or text with a trailing comment."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
 """Detects that a setting holds a file's content, such as a PEM key, instead of the file's path."""
 Values = Mapping[str, Any]
@@ -304,13 +304,13 @@ class ServerConfig:
     peers: Mapping[str, Address]
     """The initial members, including this node. Empty with `--single`, or with only `--join`."""
     dial: Mapping[str, Address]
-    """Addresses, by peer name, to connect to instead of the peers' own, for example via a proxy."""
+    """Overrides the address used to connect to a peer, by peer name, for example to use a proxy."""
     advertise: str
     """This node's address for clients."""
     cluster: str
     """The cluster name, or an empty string if unset."""
     rejoin: bool | None
-    """Whether an empty node waits for its peers' data instead of bootstrapping. None if unset."""
+    """Whether an empty node waits to copy its peers' data, instead of starting a new cluster."""
     restore: Path | None
     client_tls: TlsFiles | None
     peer_tls: TlsFiles | None
@@ -416,7 +416,7 @@ def _unknown_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, st
 
 
 def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
-    """Reject a misspelt variable, unless a flag or the correct variable sets the same setting."""
+    """Reject a misspelt environment variable, unless the intended setting is also set correctly."""
     for name, meant in _unknown_variables(environment):
         if (
             meant is not None
@@ -435,7 +435,7 @@ def _flags(arguments: Sequence[str]) -> dict[str, Any]:
         meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
     for name, value in vars(found).items():
-        if value == "" and not SETTINGS[name].required:  # an empty required flag fails later
+        if value == "" and not SETTINGS[name].required:  # required flags are checked later
             raise ConfigError(f"{SETTINGS[name].flag}: the value is empty")
     return {name: value for name, value in vars(found).items() if value is not None}
 
@@ -460,7 +460,8 @@ def _plain(setting: Setting, value: Any) -> Any:
     if setting.type.read is not None or not text:
         return text
     path = _path(text, flag)
-    old = Path(value, "identity")  # older releases kept quotes and `~` in the directory name
+    # Older releases used the value literally, without removing quotes or expanding `~`.
+    old = Path(value, "identity")
     if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
             f"{flag}: this version resolves {value} to {path}, but an older version stored this "
@@ -581,7 +582,7 @@ def _check_single(settings: Values) -> None:
 
 
 def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None, Address | None]:
-    """Return the peer listener's address and the advertised peer address.
+    """Return the address on which to listen for peers, and the address to advertise to them.
 
     `listed` is this node's address in `--peers`.
     """
@@ -603,7 +604,6 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
 
 
 def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Address | None]:
-    """Return the values of `--rejoin` and `--join`. Joining implies `--rejoin`."""
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"

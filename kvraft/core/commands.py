@@ -1,10 +1,10 @@
 """The commands of the replicated log, their binary encoding, and the error reasons.
 
-A log entry is a batch: one cluster timestamp, and the commands that arrived while the previous
-batch was being written.
-
-To add a command, add a class and a row in `_LAYOUTS`. The unions `Mutation`, `Operation` and
-`BareCommand` define whether it may carry a request ID, appear in a transaction, or stand alone.
+A log entry holds a timestamp and a batch of commands. To add a command, define its class and add
+its encoding to `_LAYOUTS`. Then add the class to each union that applies:
+- `Mutation`, if it can carry a request ID.
+- `Operation`, if it can be part of a transaction.
+- `BareCommand`, if it can be sent without a `Request` wrapper.
 """
 
 import re
@@ -323,7 +323,7 @@ class Acquire:
     capacity: int = 1
     lease_id: int | None = None
     ttl_ms: int | None = None
-    """If set, the request gets a new lease with this TTL, which is revoked if the wait fails."""
+    """If set, a lease with this TTL is created for the lock. It is revoked if acquisition fails."""
     owner: bytes = b""
     """ID of the task that takes the lock, used for deadlock detection; empty if unknown."""
     wait_ms: int | None = None
@@ -356,10 +356,10 @@ class Fence:
 
 @value
 class Release:
-    """Release a lock or cancel a queued request, identified by its key or by a fencing token.
+    """Release a lock or cancel a queued lock request, given the request's key or a fencing token.
 
-    With `end_lease`, the request's lease is revoked too. A node sets `unless_confirmed` when the
-    client disconnects: the lock is then released only if the client never confirmed the grant.
+    With `end_lease`, the lock's lease is revoked too. With `unless_confirmed`, the lock is kept if
+    its client has confirmed the grant. Nodes set that flag when a client disconnects.
     """
 
     key: bytes | None = None
@@ -418,7 +418,7 @@ RequestId = SessionRequestId | KeyRequestId
 
 @value
 class Resolve:
-    """Look up the result of an earlier request. If it has not been applied, block it forever."""
+    """Look up the result of an earlier request. If it has not been applied, it never will be."""
 
     identity: RequestId
 
@@ -457,12 +457,12 @@ class Peer:
     """The member's peer address; empty if unknown."""
     is_learner: bool = False
     since: int = 0
-    """Log index applied when the member joined. It tells apart two members with the same name."""
+    """Applied log index when the member was added. Distinguishes members that reuse a name."""
 
 
 @value
 class Configure:
-    """Replace the member list. This cannot be rejected, as Raft uses the list before it commits."""
+    """Replace the member list. Always succeeds, because Raft uses a new list before it commits."""
 
     generation: int
     """Version of the member list: 0 for the initial list, and increased by one per change."""
@@ -520,7 +520,7 @@ Mutation = (
     | GuardPrefix
     | Release
 )
-"""The commands that can be deduplicated on retry and made to depend on fencing tokens."""
+"""The commands that can carry a request ID (to deduplicate retries) and fencing tokens."""
 
 
 @value
@@ -558,7 +558,7 @@ Command = BareCommand | Request
 
 @value
 class Entry:
-    """A log entry: a cluster timestamp (None leaves time unchanged) and zero or more commands."""
+    """A log entry: zero or more commands, and a timestamp that advances cluster time (or None)."""
 
     stamp_ms: int | None
     commands: tuple[Command, ...]
@@ -621,7 +621,7 @@ def _read_version(reader: Reader) -> int:
 
 
 _HEAD: dict[str, Form[Any]] = {"lease_id": INT64, "ttl_ms": INT64, "key": BYTES_16}
-_LAYOUTS: dict[int, Form[Any]] = {  # types 12 (Txn) and 17 (Request) are defined below
+_LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request are added below
     1: layout(Put, "lease_id ttl_ms keep_lease return_previous", **_HEAD, value=REST),
     2: layout(
         CompareAndSet,
@@ -669,7 +669,7 @@ _LAYOUTS: dict[int, Form[Any]] = {  # types 12 (Txn) and 17 (Request) are define
     29: CONFIGURATION,
 }
 _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
-"""The cluster version that introduced each newer command type. Older nodes exit on such types."""
+"""The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 
 # -- Transaction encoding: the condition, then two lists of operations {type u8, length u32, body}
@@ -698,7 +698,7 @@ ones.
 _REQUEST = 17
 _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
 _PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
-_USUAL = Struct("<B3q2sB")  # header of the usual request: in a session, unconditional
+_USUAL = Struct("<B3q2sB")  # fast-path header: a session request with no condition
 _BY_SESSION, _SESSION_BYTES = 1, 25
 _MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
 _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
@@ -773,7 +773,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def encode_known(command: Command) -> tuple[bytes, Command]:
-    """Encode a command, and also return the decoded form so that the leader can skip decoding."""
+    """Encode a command. Also return the command with its hash, so the leader need not decode it."""
     try:
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences

@@ -229,7 +229,7 @@ class _Lookups(NamedTuple):
 class Verdict(NamedTuple):
     holds: bool
     clause: int
-    """Position (from 0, left to right) of the first clause that decided the condition's result."""
+    """Zero-based index, from the left, of the first comparison that determined the result."""
     mismatched: tuple[int, ...]
     """Indexes of the clauses that could not be compared because of a type mismatch."""
 
@@ -335,7 +335,7 @@ def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | Non
 
 
 def _absent(clause: Clause) -> bool:
-    if clause.target is Target.EXISTS:  # testing whether a JSON element of an absent key exists
+    if clause.target is Target.EXISTS:  # the key is absent, so its JSON element does not exist
         return _compare(clause, False)
     return clause.operator is Operator.NE
 

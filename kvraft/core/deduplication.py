@@ -25,8 +25,8 @@ from kvraft.core.results import (
 from kvraft.core.validation import shown
 
 # -- Sessions, in which a client numbers its mutations
-# The expiry queue holds exactly one item per session, so sessions expire in the same order on every
-# node, whether the node built its state from the log or from a snapshot.
+# Sessions expire in the same order on every node, even on a node that loaded a snapshot. To ensure
+# this, the expiry queue holds exactly one item per session.
 
 
 SessionRecord = tuple[int, int]
@@ -99,10 +99,10 @@ class Sessions:
 
 
 # -- Stored results
-# The result of each mutation is stored, so that a retry gets the same response. One table holds
-# results by session and sequence number, the other by idempotency key. A session's result becomes
-# obsolete when the client acknowledges it or the session closes. One command can make many results
-# obsolete, so they are removed gradually, and in the same order on all replicas.
+# The result of each mutation is stored, so that a retry gets the same response. Results are looked
+# up by session and sequence number, or by idempotency key. A session's result can be deleted once
+# the client acknowledges it or the session closes. Because one command can release many results,
+# they are deleted gradually, in the same order on all replicas.
 
 
 OUTCOME_BYTES = 300
@@ -175,14 +175,14 @@ class Outcomes:
         self.sequences: Table[int, SequenceRecord] = Table()
         """Stored results of session requests, keyed by session ID and sequence number."""
         self.keyed: Table[int, KeyRecord] = Table()
-        """Stored results of requests with an idempotency key, numbered in order of completion. The
-        numbers may differ between nodes, but the order is the same on all nodes.
+        """Stored results of requests with an idempotency key, in order of completion. The table's
+        numeric keys may differ between nodes, but the order does not.
         """
         self.size_bytes = 0
         self._numbers: dict[bytes, int] = {}
         self._next_number = 1
         self._oldest_ms = 0  # no stored idempotency key is older than this time
-        self._obsolete: dict[int, int] = {}  # session ID -> first sequence number still needed
+        self._obsolete: dict[int, int] = {}  # session ID -> lowest sequence number to keep
         self._to_prune: list[int] = []  # heap of the sessions that have obsolete results
 
     def __len__(self) -> int:
@@ -193,7 +193,7 @@ class Outcomes:
         size_bytes = self.size_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
-        # Every result has a minimum size, so a small total size already proves a low count.
+        # Each result takes at least OUTCOME_BYTES, so skip counting them if the total is small.
         records = limits.outcome_records
         return size_bytes // OUTCOME_BYTES >= records and len(self) >= records
 
@@ -210,7 +210,8 @@ class Outcomes:
     def drop_below(self, session_id: int, end: int = _SEQUENCES_END) -> None:
         """Mark a session's stored results with sequence numbers below `end` as obsolete."""
         if session_id not in self._obsolete:
-            last = session_id << _SEQUENCE_BITS | (end - 1)  # if this result exists, skip the scan
+            # Look up the last acknowledged result first: if it exists, no range scan is needed.
+            last = session_id << _SEQUENCE_BITS | (end - 1)
             is_stored = self.sequences.get(last) is not None
             if not is_stored and next(self._below(session_id, end), None) is None:
                 return
@@ -287,9 +288,8 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 # -- Detecting retries by request ID
-# If one log entry contains a request twice, the second copy gets the result of the first. Errors
-# about the request ID itself, such as an expired session, are not stored, because they say nothing
-# about the mutation.
+# A request that appears twice in one log entry is applied once, and both copies get that result.
+# Errors about the request ID, such as an expired session, are never stored as a result.
 
 
 class Deduplication:
@@ -343,7 +343,7 @@ class Deduplication:
         self._keep(identity, revision, packed, now_ms)
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
-        """Return a request's stored result. If there is none, ensure that it is never applied."""
+        """Return a request's stored result. If there is none, cancel the request permanently."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found

@@ -70,13 +70,15 @@ class Section(IntEnum):
 VERSIONS = dict.fromkeys(Section, 1) | {Section.COUNTERS: 3, Section.LIMITS: 3}
 """The default format version of each section."""
 CLUSTER_WITH_VERSION = 2
-"""Format version of the CLUSTER section after the first upgrade, which kvraft 0.1 cannot read."""
+"""Format version of the snapshot's CLUSTER section in a cluster that has been upgraded. kvraft 0.1
+cannot read this format.
+"""
 CLUSTER_WITH_NAME = 3
-"""Version of the CLUSTER section once the cluster has a name."""
+"""Format version of the snapshot's CLUSTER section if it includes a cluster name."""
 MEMBERS_WITH_CONFIGURATION = 2
 """Format version of the MEMBERS section when it includes peer addresses and learners."""
 LIMITS_WITH_STATE = 4
-"""Version of the LIMITS section once the `state_bytes` limit has been set."""
+"""Format version of the snapshot's LIMITS section if it includes the storage quota."""
 
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
@@ -318,9 +320,9 @@ def state_hash(state: FrozenState) -> Iterator[str | None]:
 
 
 def _joined(items: Iterable[bytes]) -> Iterator[bytes]:
-    """Concatenate encoded items into pieces of about one block; the last piece may be empty.
+    """Join encoded items into chunks of about SNAPSHOT_BLOCK_BYTES. The last chunk may be empty.
 
-    Items are encoded one at a time, because a batch of large lock requests could take 16 MB.
+    Items are consumed one at a time, because encoding many at once could take 16 MB of memory.
     """
     parts: list[bytes] = []
     size = 0

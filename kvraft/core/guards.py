@@ -108,7 +108,7 @@ class Invariants:
         if row.is_prefix:
             length = len(row.key)
             self._lengths[length] = self._lengths.get(length, 0) + 1
-            # Keep the lengths sorted, so that every node reports the same violated invariant.
+            # Check prefixes in order of length, so that all nodes report the same violation.
             self._lengths = dict(sorted(self._lengths.items()))
         if row.immutable:
             insort(self._immutable, (row.key, row.is_prefix))
@@ -200,11 +200,9 @@ def _refuse_change(row: SetInvariant, why: str) -> Refused:
 
 
 # -- Guarded prefixes: only the exclusive holder of a lock may write under them
-# A guard makes writes under a key prefix require a lock. If several guards match a key, the one
-# with the longest prefix applies. Finding that guard takes one lookup per distinct prefix length.
-#
-# A range delete is checked without scanning the range. The check visits one key per guard, plus the
-# keys for which the caller holds a per-key lock.
+# A guard protects a key prefix: writes under the prefix require a lock. If several guards match a
+# key, the one with the longest prefix applies. Finding it takes one lookup per distinct prefix
+# length. A range delete is checked per guard, without scanning the whole range.
 
 
 LOCK_NAME_BYTES = RequestLimits().lock_name_bytes
@@ -283,8 +281,8 @@ class Guards:
     ) -> Refused | None:
         """Return an error if modifying a range requires a lock that the caller does not hold.
 
-        Adjacent keys that require the same lock are checked once, as a group. If each key requires
-        its own lock, the keys are checked one by one, until the first failure.
+        A prefix that is protected by a single lock is checked once. A prefix in which each key has
+        its own lock is checked key by key, until the first failure.
         """
         at: bytes | None = start
         while at is not None and (end is None or at < end):
@@ -298,7 +296,7 @@ class Guards:
         return None
 
     def _behind(self, key: bytes, row: GuardPrefix | None) -> bytes | None:
-        """Return the first key after `key` that may require a different lock, or None."""
+        """Return the next start or end of a lock-protected prefix after `key`, or None."""
         number = bisect_right(self._prefixes, key)
         begins = self._prefixes[number] if number < len(self._prefixes) else None
         ends = None if row is None else prefix_end(row.prefix)

@@ -125,7 +125,6 @@ class Chunk:
         )
 
     def replaced(self, offsets: range) -> Iterator[tuple[int, int, int, bytes, Record | None]]:
-        """Iterate over events as (revision, time, cause, key, previous record)."""
         part = slice(offsets.start, offsets.stop)
         columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
         return zip(*[column[part] for column in columns], strict=True)
@@ -152,7 +151,7 @@ class Chunk:
         self._indexed = len(self.keys)
 
     def firsts(self, start: int) -> dict[bytes, int]:
-        """Return a shared, read-only map from each key to its first event from offset `start`."""
+        """Return a read-only map from each key to its first event at or after offset `start`."""
         return _firsts_of(self.keys, start) if start else self._firsts
 
     def removed(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
@@ -195,10 +194,10 @@ class HistoryView:
 
 
 # -- The history
-# To read a key at revision R, find the key's first event after R and take that event's old value.
-# If there is no such event, take the current value. Unchanged keys thus need no history, and
-# compaction just drops the oldest events. Events are indexed on demand by reads, never by writes.
-# The events, `compacted_revision`, `count` and `size_bytes` are identical on every node.
+# To read a key at revision R, take the old value from the key's first event after R. If there is no
+# such event, take the current value. Unchanged keys thus need no history, and compaction just drops
+# the oldest events. To keep writes fast, the index of events by key is built by reads. The history
+# is identical on every node.
 
 
 _FIRST = attrgetter("first")
@@ -251,8 +250,7 @@ class History:
             return
         self.count += 1
         if count == 1:
-            # `Chunk.append` cannot assert this, because events from a snapshot lack their new
-            # value.
+            # Checked here, not in `Chunk.append`, which also gets incomplete events from snapshots.
             assert events[0].record is not events[0].before, "no event: absent before and after"
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
@@ -271,8 +269,8 @@ class History:
     ) -> tuple[Chunk, int]:
         """Append an event loaded from a snapshot, and return its chunk and offset.
 
-        A snapshot stores only the old value of each event. This event's old value therefore becomes
-        the new value of the same key's previous event, whose position is `latest`.
+        Snapshots omit an event's new value. It is filled in here for the key's previous event,
+        located at `latest`, by copying the old value of this event.
         """
         if latest is not None:
             chunk, offset = latest
@@ -298,8 +296,8 @@ class History:
     def trim(self, now_ms: int, limits: ApplyLimits) -> None:
         """Compact some of the oldest revisions if the history exceeds its retention limits.
 
-        Called once per log entry. The work per call is limited, but grows with the number of events
-        that the entry added, so the history never stays above its limits for long.
+        Called once per log entry. Each call does limited work, but may remove more events than the
+        entry added, so compaction keeps up with writes.
         """
         appended, removals = self._appended, limits.history_removals
         budget = removals + appended + min(appended, removals)
@@ -339,9 +337,7 @@ class History:
     # -- reading
 
     def behind(self, revision: int) -> tuple[list[Chunk], int]:
-        """Return the chunks with events after `revision`, and the offset of the first such
-        event.
-        """
+        """Return the chunks with events newer than `revision`, and the first event's offset."""
         position = self._position_behind(revision)
         if position == self._end:
             return [], 0
@@ -349,9 +345,9 @@ class History:
         return self._chunks[index:], position - self._chunks[index].first
 
     def after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return the changes of up to `limit` revisions after the uncompacted `revision`.
+        """Return the changes of up to `limit` revisions after `revision`, which must be retained.
 
-        Stop early after collecting `events` events, but never in the middle of a revision.
+        If `events` is given, no further revision is added once the result has that many events.
         """
         found: list[Revision] = []
         seen = 0
@@ -391,7 +387,7 @@ class History:
         view.chunks = []
 
     def discard(self, budget: int) -> None:
-        """Free about `budget` compacted events that were kept only for snapshots now finished."""
+        """Free about `budget` old events that were kept in memory while a snapshot was written."""
         while self.discarded and budget > 0:
             budget -= len(self.discarded.pop())
 
@@ -413,7 +409,7 @@ _Indexes = list[tuple[dict[bytes, int], list[Record | None]]]
 
 
 class PastPage:
-    """A paginated read of keys at a past revision, which can run in several short steps."""
+    """Reads one page of keys at a past revision, in short steps that do not stall the node."""
 
     def __init__(
         self,
@@ -437,10 +433,10 @@ class PastPage:
         self._size = 0
 
     def read(self, history: History, live: Keyspace, steps: int | None) -> bool:
-        """Read more keys, with about `steps` lookups; return whether the page is complete.
+        """Continue reading the page, and return whether it is complete.
 
-        With `steps=None`, the whole page is read. The revision must not be compacted. Early calls
-        may spend all their steps on indexing the history; every later call reads at least one key.
+        `steps` limits the work of this call; None means no limit. The first calls may only build
+        the history's index and read no keys. The requested revision must not have been compacted.
         """
         chunks, offset = history.behind(self.revision)
         for chunk in chunks:

@@ -34,7 +34,7 @@ class JsonBudget:
     __slots__ = ("_keeps_numbers", "_left", "_read")
 
     def __init__(self, json_bytes: int, *, keeps_numbers: bool = False) -> None:
-        """With `keeps_numbers`, documents parsed for modification keep their numbers' text."""
+        """If `keeps_numbers` is set, editing a document does not reformat its numbers."""
         self._left = json_bytes
         self._keeps_numbers = keeps_numbers
         self._read: dict[bytes, JsonValue | Unreadable] = {}
@@ -122,9 +122,9 @@ _LONG = (b"0" * (_INTEGER_DIGITS + 1), b"e000", b"e+000")
 
 
 def _has_long_number(data: bytes) -> bool:
-    """Return whether a number may have over 19 digits, or an exponent of over two digits.
+    """Return whether the JSON might contain a number that overflows an int or a float.
 
-    All other numbers fit an int or a finite float. Digits in strings can cause a false positive.
+    It looks for more than 19 digits, or a three-digit exponent, and can also match inside strings.
     """
     zeros = data.translate(_DIGITS_AS_ZERO)
     return any(pattern in zeros for pattern in _LONG)
@@ -184,7 +184,8 @@ def _with_numbers(text: str, kept: list[str]) -> str:
     parts = text.split("NaN")
     if len(parts) == len(kept) + 1:
         return "".join(chain.from_iterable(zip(parts, [*kept, ""], strict=True)))
-    texts = iter(kept)  # slow path: "NaN" occurs in a string too, not only as a placeholder
+    # Slow path: a JSON string contains "NaN", which is also the placeholder for numbers.
+    texts = iter(kept)
     return _TOKEN.sub(lambda found: next(texts) if found[0] == "NaN" else found[0], text)
 
 
@@ -204,7 +205,7 @@ class Missing(Enum):
     MISSING = 0
 
 
-_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # a longer array index is always out of range
+_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # matches an array index of up to 9 digits
 _BEHIND_LAST = "-"
 _BAD_ESCAPE = re.compile("~(?![01])").search
 

@@ -13,8 +13,8 @@ from kvraft.core.results import KeyValue, Page
 # -- A sorted table with frozen views
 # A view is a point-in-time snapshot of a table, created in O(1). When a key changes afterwards, the
 # view saves the old record, like an undo record in an MVCC database. Unchanged records are read
-# from the table. A view's memory is proportional to the changes since its creation, and releasing
-# it needs no merge. The alternative, a stack of overlays, would slow down every read.
+# from the table itself, so a view uses memory only for changed keys. Stacking overlays on the table
+# instead would slow down every read.
 
 
 K = TypeVar("K", bytes, int)
@@ -24,9 +24,9 @@ V = TypeVar("V")
 class _Records(dict[K, V]):
     """A dict subclass that avoids long garbage collection pauses.
 
-    CPython stops tracking a plain dict that holds only simple values. A later write puts it back in
-    the youngest generation, and three collections then scan it (60 to 100 ms each at 2,000,000
-    keys). A subclass is always tracked, so `gc.freeze` can exempt it from collections permanently.
+    `gc.freeze` exempts only objects that the collector currently tracks. CPython untracks a plain
+    dict of simple values, and tracks it again after a write. The dict is then scanned three times
+    (60 to 100 ms each at 2,000,000 keys). A subclass is always tracked, so it can be frozen.
     """
 
     __slots__ = ()
@@ -67,7 +67,7 @@ class Table(Generic[K, V]):
         return record
 
     def between(self, start: K, end: K | None) -> Iterator[K]:
-        """Iterate over the keys with start <= key < end. The table must not change meanwhile."""
+        """Iterate over the keys with start <= key < end. The table must not change during this."""
         keys: Iterator[K] = self._keys.irange(start, end, inclusive=(True, False))
         return keys
 
@@ -91,7 +91,7 @@ class Table(Generic[K, V]):
             self.discarded.append(remembered)
 
     def discard(self, budget: int) -> None:
-        """Free up to `budget` records that were saved for released views."""
+        """Free up to `budget` old records that were kept for views which are now closed."""
         while self.discarded and budget > 0:
             remembered = self.discarded[-1]
             for _ in range(min(budget, len(remembered))):
@@ -164,8 +164,8 @@ class TableView(Generic[K, V]):
 
 
 # -- The store's keys
-# A record does not contain its key, and an overwrite reuses the table's key object, so each key is
-# stored in memory once.
+# Each key is stored in memory only once: records do not contain their key, and overwriting a value
+# keeps the existing key object.
 
 
 Record = tuple[bytes, int, int, int, int]
@@ -178,7 +178,7 @@ def lease_of(record: Record | None) -> int:
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the exclusive upper bound of the keys with a prefix, or None if there is no bound."""
+    """Return the exclusive end of the key range that a prefix covers, or None if unbounded."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 

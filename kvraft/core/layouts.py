@@ -35,7 +35,7 @@ E = TypeVar("E", bound=IntEnum)
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def value(cls: type[T]) -> type[T]:
-    """Make a hashable dataclass with slots, which the type checker treats as frozen."""
+    """Make a class a hashable dataclass with slots. Only the type checker enforces immutability."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
 
@@ -153,26 +153,26 @@ def sized(length: Struct, data: bytes) -> bytes:
 
 
 class Form(NamedTuple, Generic[T]):
-    """The codec for one type of value. Only `encode` and `read` are required.
+    """The encoder and decoder for one type of value. Only `encode` and `read` are required.
 
-    The string fields are source code templates, in which {0} stands for a field name. They let the
-    code generator inline this codec into an enclosing codec, which saves two function calls.
+    The string fields are optional source code templates, in which {0} stands for a field name. The
+    code generator uses them to inline this codec into larger codecs, for speed.
     """
 
     encode: Callable[[T], bytes]
     read: Callable[[Reader], T]
     kind: Any = None
-    """The class of the encoded values, by which a union's encoder selects this codec."""
+    """The class that this codec encodes. It is used to choose among the codecs of a union type."""
     inner: Any = None
-    """A helper object, such as a nested codec, that the generated code can refer to."""
+    """An object, such as a nested codec, that is made available to the generated source code."""
     letter: str = ""
-    """If the encoding starts with a number (such as a length), its `struct` format character. The
-    numbers of adjacent fields are packed in one call.
+    """The `struct` format character of the number, such as a length, that starts the encoding.
+    Empty if the encoding does not start with a number.
     """
     number: str = "{0}"
-    """Template of the expression that computes the encoding's leading number, such as a length."""
+    """Source code template that computes the number, such as a length, that starts the encoding."""
     behind: str = "encode_{0}({0})"
-    """Template of the expression that encodes everything after the leading number; may be empty."""
+    """Source code template that encodes the bytes after the length or other leading number."""
     taken: str = "read_{0}(reader)"
     """Template of the expression that decodes the value, given its leading number in {0}."""
 
@@ -248,10 +248,10 @@ def _functions(
 
 
 def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
-    """Return the codec for a class, which encodes the given fields in order.
+    """Return a codec that encodes the given fields of a class in order.
 
-    `options` names the boolean and optional fields. Each gets one flag bit in the first byte, from
-    the lowest bit up. A number that is None is encoded as 0; other None fields are omitted.
+    `options` names the boolean and optional fields. The first encoded byte has one flag for each,
+    starting at the lowest bit. An optional field that is None is omitted, or is 0 if numeric.
     """
     names: tuple[str, ...] = kind.__match_args__  # type: ignore[attr-defined]  # of dataclasses
     bits = {name: 1 << place for place, name in enumerate(options.split())}

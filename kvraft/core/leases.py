@@ -126,7 +126,7 @@ class Leases:
             del self._attached[lease_id]
 
     def due(self, now_ms: int) -> Iterator[int]:
-        """Iterate over expired leases by (deadline, id). No lease may be removed meanwhile."""
+        """Iterate over expired leases by (deadline, id). Do not remove leases while iterating."""
         for item in self._due.irange(None, (now_ms + 1) << _ID_BITS, inclusive=(True, False)):
             yield item & _ID_MASK
 
@@ -189,10 +189,13 @@ class Attachments:
         self.begun: dict[int, int] = {}
         """The TTL of each single-key lease that the mutation creates, by lease ID."""
         self.next_id = leases.next_id
-        """The next lease ID to generate, once the mutation has been applied."""
+        """The value of the lease ID counter after this mutation."""
 
     def attach(self, lease_id: int | None, ttl_ms: int | None, attached: int) -> int | Refused:
-        """Return the key's new lease ID, or an error. `attached` is the key's current lease ID."""
+        """Return the ID of the lease that a write gives its key, or an error.
+
+        `attached` is the key's current lease ID.
+        """
         if ttl_ms is not None:
             return self._begin(ttl_ms, attached)
         assert lease_id is not None

@@ -23,9 +23,9 @@ class ApplyLimits:
     to apply a command under 50 ms.
     """
     expiries_per_entry: int = 1_000
-    """Maximum number of leases that expire in one log entry. The remaining leases expire in later
-    entries. The same limit, plus two per command in the entry, applies to the removal of expired
-    sessions, idempotency keys and stored results.
+    """Maximum number of leases that expire when one log entry is applied. Other expired leases wait
+    for later entries. This also limits how many expired sessions, idempotency keys and stored
+    results an entry removes; each command in the entry raises that limit by two.
     """
     leases: int = 20_000
     """Maximum number of leases that clients have created. Each is renewed about 3 times per TTL."""
@@ -89,9 +89,9 @@ class ApplyLimits:
     acquire the lock again.
     """
     released_ms: int = 60_000
-    """How long the cluster remembers a lock request that was released normally, or that failed at
-    once because the lock was busy. Thousands of such requests can finish per second, so this time
-    is shorter than `ended_ms`. It only needs to outlast the client's retries.
+    """How long the cluster remembers a lock request after a normal release or a failed try-lock, in
+    order to recognise retries. This is shorter than `ended_ms`, because thousands of such requests
+    can finish per second. It only needs to be longer than a client keeps retrying.
     """
     sessions: int = 10_000
     """Maximum number of open sessions. Each client process needs one session."""
@@ -226,7 +226,7 @@ class RequestLimits:
     lock_capacity: int = 1_000
     """Maximum capacity of a counted lock (semaphore). It must not exceed `holders_per_lock`."""
     attached_places: int = 1_000
-    """Maximum number of queued lock requests that one keepalive command renews (about 5 ms)."""
+    """Maximum number of queued lock requests in one keepalive command (about 5 ms to apply)."""
     lease_id_max: int = (1 << 63) - 1
     """Largest lease ID that a client may choose."""
 
@@ -234,8 +234,8 @@ class RequestLimits:
 MEMBERS_MAX = 8
 """Maximum cluster size: seven members, plus one while a member is being replaced."""
 PLACE_ENTRIES = 4
-"""Cost of removing a lock request, expressed in deleted keys (measured: 12 us against 3 us). It
-counts toward a command's limit on touched keys. Each lock in the request adds 1 to the cost.
+"""Removing a lock request counts as this many keys, plus one per lock, toward the limit on the keys
+that a command may touch. It takes 12 us, whereas deleting a key takes 3 us.
 """
 
 JSON_DEPTH = 64
@@ -248,8 +248,8 @@ SNAPSHOT_BLOCK_BYTES = 1 << 16
 """Maximum size of one block of an encoded state. A block is sent to a peer as one piece."""
 
 DISCARDED_PER_APPLY = 1_024
-"""While a snapshot is written, overwritten records are kept in memory. Afterwards, each applied log
-entry frees at least this many of them, because freeing all at once would stall the node.
+"""Old values are kept in memory while a snapshot is written. Freeing them all at once afterwards
+would stall the node, so they are freed in batches of at least this size, one per log entry.
 """
 
 ENCODED_VALUE_BYTES = 1 << 26
@@ -259,12 +259,12 @@ ENCODED_DEPTH = 64
 """Maximum nesting depth of an encoded condition: 8 times the default `condition_depth`."""
 
 HISTORY_CHUNK_BYTES = 1 << 19
-"""Size of one block of the history (about 2,600 events, freed in 0.4 ms). A read at a past revision
-looks up its key in every later block, by default at most 128 blocks.
+"""The history of changes is stored in blocks of this size (about 2,600 events). Smaller blocks are
+freed faster (0.4 ms at this size), but a read at a past revision must then search more blocks.
 """
 
 HISTORY_EXTEND_EVENTS = 512
-"""A large revision is added to the history in batches of this many events, to keep blocks small."""
+"""Maximum number of events added to the history in one step, so that its blocks stay small."""
 
 PAST_KEY_STEPS = 20
 """Estimated cost of reading one key at a past revision, in work units of about 0.1 us. Each block
@@ -289,4 +289,4 @@ class Amounts(NamedTuple):
     endings: int
     events: int
     history_bytes: int
-    """Estimated memory of the history. A value counts once when written and again when replaced."""
+    """Estimated memory of the change history, counting each event's old and new value."""

@@ -72,7 +72,7 @@ class LockRequest(NamedTuple):
         return min(wait_ms, attach_ms)
 
     def is_late(self, now_ms: int) -> bool:
-        """Return whether the wait has timed out, even if the request has not been removed yet."""
+        """Return whether the request's wait deadline has passed."""
         return self.wait_deadline_ms is not None and self.wait_deadline_ms <= now_ms
 
 
@@ -95,7 +95,7 @@ class LockChange(NamedTuple):
     lease_id: int
     owner: bytes
     since_ms: int
-    """When the state that the request is now leaving began; for a new request, the current time."""
+    """Time at which the lock request entered its previous state; the current time if it is new."""
     now_ms: int
     max_hold_ms: int | None = None
     """Hold time after which the lock should be reported as held too long, if any."""
@@ -108,11 +108,11 @@ class Lock:
 
     def __init__(self, mode: int, capacity: int) -> None:
         self.mode = mode
-        """The mode in which the lock was first requested. All modes share one queue of waiters."""
+        """The mode, such as shared or exclusive, of the request that created this lock."""
         self.capacity = capacity
         self.held = mode
-        """The mode in which the lock is currently held. It is updated only when a waiter is granted
-        the lock. A request granted without waiting either creates the lock or uses the same mode.
+        """The mode in which the lock is currently held. It changes only when the lock passes to a
+        queued request, because a request that does not have to wait always has the current mode.
         """
         self.holders: dict[int, int] = {}
         """Maps fencing tokens to lock request IDs; both are in ascending order."""
@@ -159,7 +159,8 @@ class LockRequests:
         self._lease_locks: dict[int, int] = {}  # lease ID -> number of locks held or awaited
         self._of_owner: dict[bytes, set[int]] = {}
         self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # (owner, lock) -> request ID
-        self._own_request: dict[int, int] = {}  # lease ID -> the request it was created for
+        # For each lease that was created for a lock request: lease ID -> ID of that lock request.
+        self._own_request: dict[int, int] = {}
         # Each item packs (deadline, id) into one sortable int.
         self._due = SortedList()
 
@@ -201,7 +202,7 @@ class LockRequests:
         return self._lease_locks.get(lease_id, 0)
 
     def work_of(self, lease_id: int) -> int:
-        """Return the cost of removing a lease's lock requests, measured in key deletions."""
+        """Estimate the work of removing a lease's lock requests. One unit equals deleting a key."""
         requests = self._of_lease.get(lease_id, ())
         return self.lock_count(lease_id) + PLACE_ENTRIES * len(requests)
 
@@ -325,7 +326,7 @@ def _discard(index: dict[K, set[int]], key: K, request_id: int) -> None:
 def heads_all(
     requests: LockRequests, request_id: int, record: LockRequest, limits: ApplyLimits
 ) -> bool:
-    """Return whether a request is first in the queue of each of its locks, and can be granted."""
+    """Return whether a request can be granted: it is next in every queue, with no conflicts."""
     for name in record.names:
         lock = requests.locks[name]
         if lock.queue[0] != request_id or not admits(lock, record, limits):
@@ -347,7 +348,7 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
 def pending_locks(
     requests: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
-    """Return one lock name for each queued request that can be granted now.
+    """Find the queued requests that can be granted now, and return one lock name from each.
 
     Only the locks in `names` are examined, so the caller must pass every lock that has changed.
     """
@@ -362,8 +363,8 @@ def pending_locks(
 
 
 # -- Finished lock requests, remembered so that a delayed retry does not acquire the lock again
-# Finished requests are forgotten in order of expiry time, and then of ID. Requests that failed
-# without being queued therefore need an ID too. The expiry time depends on how a request finished.
+# Finished lock requests are forgotten in order of expiry time, with ties broken by ID. For that
+# reason, even a request that fails without being queued is assigned an ID.
 
 
 class EndedLockRequests:
@@ -476,7 +477,7 @@ def _request_description(
 
 
 def blockers(requests: LockRequests, name: bytes) -> list[str]:
-    """Return a lock's first waiter, the owner that blocks it, that owner's blocker, and so on."""
+    """Return a lock's wait chain: a list of owners, each blocked by the next."""
     lock = requests.locks.get(name)
     if lock is None or not lock.queue:
         return []
@@ -516,17 +517,16 @@ def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
 
 
 # -- Deadlock detection
-# Deadlock detection searches a wait-for graph whose vertices are lock owners. A request without an
-# owner is its own vertex. A queued request waits for every conflicting holder and every conflicting
-# request ahead of it. Semaphores have no edges, because any holder can release a permit.
+# Deadlock detection looks for a cycle in a wait-for graph of lock owners. A request without an
+# owner counts as a separate owner. A queued request waits for all conflicting holders and for all
+# conflicting requests ahead of it. Semaphores are ignored, because any holder can free a permit.
 #
-# The search is breadth-first in ID order, so all replicas find the same cycle. The work is bounded,
-# because no part of a queue is visited twice. The search is usually skipped, because there can be
-# no cycle if nobody waits for the new request's owner.
+# The search is breadth-first in ID order, so all replicas find the same cycle. It visits no part of
+# a queue twice. It is skipped in the common case that nobody waits for the requesting owner.
 
 
 _SHOWN_STEPS = 16  # maximum cycle length shown in an error; gRPC limits metadata to 8 KiB
-_FEW_REQUESTS = 16  # an owner with more lock requests always gets a full deadlock search
+_FEW_REQUESTS = 16  # above this many requests per owner, the quick deadlock check is not used
 
 
 class Step(NamedTuple):
@@ -548,10 +548,11 @@ class Search:
         self._lock_requests = requests
         self._steps_left = steps
         self._record = record
-        # Edges of the wait-for graph: blocking request ID -> (waiting request ID, lock name). The
-        # ID 0 stands for the new request.
+        # The wait-for edges found so far: ID of a blocking request -> (ID of the request that waits
+        # for it, lock name). The request being checked has no ID yet, and appears as 0.
         self._edges: dict[int, tuple[int, bytes]] = {}
-        # Maps a waiting request to the request through which the search reached its owner.
+        # When the search reaches a blocking request, it continues with the waiting requests of the
+        # same owner. This maps each such waiting request back to the blocking request.
         self._through: dict[int, int] = {}
         self._owners: set[bytes] = set()
         # Records how far each lock's queue has been searched, separately for readers and writers.
@@ -639,10 +640,10 @@ def refuse_deadlock(
 
 
 def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
-    """Return whether there are too few lock requests for a deadlock search to hit its step limit.
+    """Return whether a deadlock search is certain to finish within its step limit.
 
-    Only then may the search be skipped, because hitting the limit must reject the request. A search
-    visits each queue at most twice (for readers and for writers), and each owner once.
+    If not, the search must not be skipped, because reaching the limit rejects the lock request. A
+    search visits each queue at most twice, and each owner once.
     """
     return 2 * requests.entry_count + len(requests) <= limits.deadlock_steps
 
@@ -692,7 +693,7 @@ def _whose(record: LockRequest) -> str:
 # The encoding is canonical: decoding and re-encoding gives the same bytes.
 
 
-# The wait deadline is unsigned, because the sum of two int64 values can exceed int64.
+# The wait deadline is encoded as uint64, because the time plus a timeout can overflow int64.
 _LOCK_REQUEST = Struct("<qBB2qQ3q")
 _GRANTED, _OWN_LEASE, _WAIT, _ATTACH, _MAX_HOLD = 1, 2, 4, 8, 16
 _MODES = frozenset(LockMode)

@@ -332,7 +332,7 @@ class StateMachine(State):
         if isinstance(changed, str):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
-            # If a lock may now have more holders, some waiters can be granted the lock.
+            # The limit on holders per lock has changed, so check whether waiters can now proceed.
             self._unsettled |= self._lock_requests.locks.keys()
         self.limits = changed
         return LimitsResult(changed)
@@ -353,14 +353,14 @@ class StateMachine(State):
                 each.discard(budget)
 
     # -- Granting locks
-    # A request is granted when it is first in the queues of all its locks and no holder conflicts
-    # with it. Later requests cannot overtake it, so writers do not starve. One pass over the
-    # changed locks is enough, because a request for several locks is exclusive and so unblocks
-    # nobody.
+    # A lock request is granted when it is first in the queues of all its locks and no holder
+    # conflicts with it. Requests never overtake each other, so writers do not starve. A request for
+    # several locks is always exclusive, so granting it cannot unblock others, and one pass is
+    # enough.
     #
-    # One log entry grants a limited number of locks, and the next entry grants the rest. For each
-    # postponed request, `_unsettled` holds the name of one of its locks. Snapshots omit this set,
-    # because it can be recomputed from the lock requests.
+    # Each log entry grants a limited number of locks, and leaves the rest to the next entry. The
+    # locks with postponed grants are listed in `_unsettled`, which is recomputed when a snapshot is
+    # loaded.
 
     def _resume_grants(self) -> None:
         """Grant the locks that the previous log entry had to postpone, in a separate revision."""
@@ -393,8 +393,8 @@ class StateMachine(State):
                 return
             request_id = lock.queue[0]
             record = lock_requests.live(request_id)
-            # Never grant a lock to a request that is about to expire. The waiters behind that
-            # request are considered again once it has been removed.
+            # Do not grant the lock to a request that is about to expire. The next waiter gets its
+            # turn when the expired request is removed.
             ending = (
                 record.is_late(self.cluster_time_ms)
                 or request_id in self._ending_requests
@@ -478,11 +478,10 @@ class StateMachine(State):
     # its locks pass to the next waiters. All of this happens in one revision.
 
     def _expire(self) -> None:
-        """Expire due leases and lock requests in deadline order, each in its own revision.
+        """Expire overdue leases and lock requests in deadline order, each in its own revision.
 
-        The work per log entry is limited, but at least one lease or request always expires. The
-        full list is computed first, so that a freed lock is never granted to a request on that
-        list.
+        The work per log entry is limited, but at least one always expires. All of them are selected
+        before any is removed, so that a freed lock is never granted to a request that is expiring.
         """
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
@@ -546,8 +545,8 @@ class StateMachine(State):
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """Remove a lock request. If its client never got the lock, also revoke the request's lease,
-        provided that the lease was created for this request.
+        """Remove a lock request. If the client never received the lock, also revoke any lease that
+        was created for the request.
         """
         record = self._lock_requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
@@ -585,9 +584,9 @@ class StateMachine(State):
         return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
 
     # -- Locks
-    # A lock request is identified by a key that the client chooses. A retry gets the request's
-    # current state, not the original response, because the lock may have been lost since then.
-    # Finished requests are remembered long enough to recognise any delayed retry.
+    # Each lock request has a unique key chosen by the client. A retry with that key returns the
+    # current state of the request, not the original response, because the lock may since have been
+    # lost. Finished requests are remembered long enough to recognise delayed retries.
 
     # -- acquiring
 
@@ -647,7 +646,7 @@ class StateMachine(State):
         )
 
     def would_wait(self, command: Acquire) -> bool:
-        """Return whether the lock request would have to queue now, or is already queued."""
+        """Return whether the lock request is queued, or would be queued if it were applied now."""
         request_id = self._lock_requests.id_of(command.key)
         if request_id is not None:
             return not self._lock_requests.live(request_id).tokens

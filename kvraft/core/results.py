@@ -224,7 +224,7 @@ class GuardResult:
 class MemberResult:
     """The result of a membership command: the cluster ID, and the member's data directory ID.
 
-    For commands that set the whole member list, `name` is empty and `disk_id` is 0.
+    If the command replaced the whole member list, `name` is empty and `disk_id` is 0.
     """
 
     cluster_id: int
@@ -388,7 +388,7 @@ def bounded(result: R, reply_bytes: int) -> R:
 
 
 class _Room:
-    """Omits the values of a result that exceed a byte budget."""
+    """Enforces a response size limit by omitting the values that do not fit."""
 
     __slots__ = ("_left",)
 
@@ -545,18 +545,18 @@ def decode_result(data: bytes) -> Result:
 
 
 # -- Truncation of results that are too large to store for a retry
-# Truncation drops values first, then keys, operation results and lists. It always keeps the status,
-# counts and revisions, so a retry still learns correctly whether the mutation succeeded.
+# An oversized result is truncated before it is stored. Its status, counts and revisions are always
+# kept, so a retry still learns whether the mutation succeeded.
 
 
 _MISMATCH_BYTES = 4  # encoded size of one clause index
 
 
 def truncate(result: Result, limit: int) -> Result:
-    """Shrink a result, if necessary, until its encoding has at most `limit` bytes.
+    """Return the result, reduced so that its encoding has at most `limit` bytes.
 
-    Values are omitted first. If that is not enough, the keys reported for a failed condition and
-    the results of a transaction's operations are dropped. At most one key plus 400 bytes remain.
+    Values are dropped first, then the keys of a failed condition and a transaction's per-operation
+    results. The smallest form needs at most 400 bytes plus one key.
     """
     if value_bytes(result) <= limit and len(encode_result(result)) <= limit:
         return result
@@ -566,7 +566,7 @@ def truncate(result: Result, limit: int) -> Result:
 
 
 def restored(result: Result) -> Result:
-    """Copy the key from a result's new entry to its old entry, from which truncation removed it."""
+    """Fill in the key of a result's `previous` entry, which truncation omits to save space."""
     match result:
         case PutResult(KeyValue() as entry, KeyValue(key=b"") as previous) | UpdateResult(
             KeyValue() as entry, KeyValue(key=b"") as previous

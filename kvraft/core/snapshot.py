@@ -75,7 +75,7 @@ _CAUSES = frozenset(Cause)
 
 
 class LoadedLeases:
-    """Loads leases from a snapshot. A lease that implements one key's TTL is added with its key."""
+    """Loads leases from a snapshot. A lease created for a key's TTL is loaded with that key."""
 
     def __init__(self, counters: Counters) -> None:
         self.leases = Leases(counters.next_lease_id)
@@ -169,18 +169,19 @@ class LoadedDeduplication:
 class LoadedHistory:
     """Loads the history of changes from a snapshot, after the keys have been loaded.
 
-    An event's new value is taken from the key's next event, or else from the key's current value.
-    Each key's last event must match the key. Mismatches are counted, so the final check is O(1).
+    Snapshots store only the old value of each event. The new value comes from the key's next event,
+    or from the key's current value if there is no later event. Each key's last event must agree
+    with the key's current state.
     """
 
     def __init__(self, counters: Counters, keyspace: Keyspace, recent: int) -> None:
-        """`recent` is the number of keys modified within the period that the history covers."""
+        """`recent` is the number of keys that were modified after the compacted revision."""
         self.history = History(counters.compacted_revision)
         self._counters = counters
         self._keyspace = keyspace
         self._recent = recent
         self._open = 0  # number of keys whose latest event does not match the current record
-        self._reached = 0  # number of existing keys whose latest event matches the current record
+        self._reached = 0  # number of keys whose latest event agrees with their current state
         self._last = (counters.compacted_revision, 0)
         self._latest: dict[bytes, tuple[Chunk, int]] = {}  # location of each key's latest event
 
@@ -243,7 +244,7 @@ _ENDINGS = frozenset(Ending)
 
 
 class LoadedLockRequests:
-    """Loads active and then finished lock requests, after the leases have been loaded."""
+    """Loads a snapshot's active and finished lock requests. Leases must be loaded first."""
 
     def __init__(self, counters: Counters, leases: Leases) -> None:
         self.lock_requests = LockRequests(counters.next_place_id)
@@ -594,10 +595,10 @@ def revision_of(head: bytes) -> int:
 
 
 def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
-    """Turn a backup's state into the initial state of a new cluster. This consumes `machine`.
+    """Turn a backup's state into the initial state of a new cluster. Do not reuse `machine`.
 
-    The new cluster has no ID, name or members until it is bootstrapped. All counters jump far above
-    any value that the old cluster can have reached after the backup.
+    The new cluster has no ID, name or members until it is bootstrapped. Revisions and fencing
+    tokens skip far ahead, so that they never repeat numbers that the old cluster issued.
     """
     return machine.successor(index=index, leap=REVISION_LEAP)
 

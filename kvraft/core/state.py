@@ -123,7 +123,7 @@ class State:
         self._ended = EndedLockRequests() if ended is None else ended
         self._guards = Guards(guards)
         self._unsettled = pending_locks(lock_requests, lock_requests.locks, self.limits, now_ms)
-        """Names of the locks whose first waiter may have become grantable."""
+        """Names of the locks whose first waiter may now be able to acquire the lock."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
         """IDs of the leases that expire in the log entry being applied; empty between entries."""
@@ -138,7 +138,7 @@ class State:
 
     @property
     def configuration(self) -> Configure:
-        """The member list. Initially, all members are voters without a recorded address."""
+        """The member list. In the initial list, all members are voters and have no address."""
         return self._configuration or Configure(0, tuple(map(Peer, sorted(self._members))))
 
     @property
@@ -254,7 +254,7 @@ class State:
         return LeaseDescription(lease_id, ttl_ms, remaining_ms, keys, count)
 
     def next_deadline_ms(self) -> int | None:
-        """Return the cluster time when a lease or lock next needs processing, or None if never."""
+        """Return the cluster time of the next lease or lock expiry or pending grant, or None."""
         if self._unsettled:
             return self.cluster_time_ms
         of_leases, of_requests = (
@@ -307,7 +307,7 @@ class State:
         return list_locks(self._lock_requests, after, prefix, limit)
 
     def blockers(self, name: bytes) -> list[str]:
-        """Return the chain of owners that wait for each other, from a lock's first waiter on."""
+        """Return a lock's wait chain: a list of owners, each blocked by the next."""
         return blockers(self._lock_requests, name)
 
     def has_places(self, owner: bytes) -> bool:
@@ -315,7 +315,7 @@ class State:
         return bool(self._lock_requests.of_owner(owner))
 
     def lease_extent(self, command: Release | LeaseRevoke) -> int:
-        """Count the keys and locks on the lease that a Release or LeaseRevoke command affects."""
+        """Return the number of keys and locks attached to the lease that a command would affect."""
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
         if command.key is not None:
@@ -358,11 +358,11 @@ class State:
         )
 
     def successor(self, *, index: int, leap: int) -> Self:
-        """Return the initial state of a cluster restored from this state, which becomes unusable.
+        """Return the initial state of a new cluster restored from this state. Do not reuse `self`.
 
         The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
         Sessions, active lock requests and the history are dropped, so old watches cannot resume.
-        Idempotency keys and finished lock requests are kept, because their clients may still retry.
+        Idempotency keys and finished lock requests are kept, because clients may still retry them.
         """
         old = self._counters()
         self._leases.next_id += leap

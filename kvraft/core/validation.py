@@ -78,7 +78,7 @@ def too_large(field: str, actual: int, limit: int) -> Refused | None:
 
 
 def too_many(what: str, actual: int, limit: int) -> Refused | None:
-    """Return an error if a count exceeds its limit. The caller may have stopped counting early."""
+    """Return an error if a count exceeds its limit. `actual` may be only a lower bound."""
     if actual <= limit:
         return None
     message = f"at most {limit} {what} are allowed, got {actual} or more"
@@ -94,7 +94,7 @@ def not_within(field: str, actual: int, limit: int, unit: str = "") -> Refused |
 
 
 def below(least: int, field: str, actual: int | None) -> Refused | None:
-    """Return an error unless `actual` is None or an int64 of at least `least`."""
+    """Return an error if `actual` is below `least` or is not an int64. None is accepted."""
     if actual is None or least <= actual <= INT64_MAX:
         return None
     allowed = f"{least} or more" if actual < least else f"at most {INT64_MAX}"
@@ -554,10 +554,10 @@ def operation_refusal(operation: SingleOperation, limits: RequestLimits) -> Refu
 
 
 def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0) -> bool:
-    """Fast path: return True for a write that has no lease and is within all size limits.
+    """Return whether a write has no lease and is within all size limits (a validation fast path).
 
-    `extra` is the size of the rest of the request. For a compare-and-set, the caller must still
-    validate the expected state.
+    `extra` is the size in bytes of the rest of the request. The expected state of a compare-and-set
+    is not checked here.
     """
     if command.lease_id is not None or command.ttl_ms is not None:
         return False
@@ -687,7 +687,7 @@ class _Writes:
     def add(self, operation: Operation) -> bytes | None:
         """Record an operation's writes; return a key that was already written, or None.
 
-        Two range deletes may overlap, because each key is deleted only by the first of them.
+        Overlapping range deletes are allowed, because only the first one deletes a given key.
         """
         if isinstance(operation, Put | Delete | Update):
             key = operation.key
@@ -716,9 +716,9 @@ def _within(key: bytes, bounds: tuple[bytes, bytes | None]) -> bool:
 
 
 def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
-    """Return an error if a transaction could write a key twice; add its writes to `before`.
+    """Return an error if a transaction could write the same key twice.
 
-    Only one branch of a transaction runs, so its two branches may write the same key.
+    The two branches may write the same key, as only one runs. The writes are added to `before`.
     """
     branches = []
     for name, branch in (("then", txn.then), ("otherwise", txn.orelse)):
@@ -788,7 +788,6 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
 
 
 def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:
-    """Validate a mutation. `extra` is the size of the rest of its request."""
     if isinstance(command, Put) and is_plain(command, limits, extra):
         return None
     match command:

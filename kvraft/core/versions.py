@@ -28,7 +28,7 @@ def known_version(command_version: int) -> int:
 def keeps_limits(version: int) -> bool:
     """Return whether a cluster restored from a backup keeps the backup's limits.
 
-    At cluster version 2 it does not: the new cluster's first leader sets the limits permanently.
+    At cluster version 2, the first leader of the restored cluster sets new, permanent limits.
     """
     return version >= 3
 

@@ -100,7 +100,6 @@ class Overlay:
         return key in self._staged
 
     def stage(self, key: bytes, record: Record | None, before: Record | None) -> None:
-        """Stage the first write or deletion of a key. `before` is the key's current record."""
         self._staged[key] = record
         if before is None:
             insort(self._added, key)
@@ -143,7 +142,7 @@ class Plan:
     """The locks that the caller holds exclusively, as proven by the request's fencing tokens."""
     cause = Cause.REQUEST
     keeps_numbers = False
-    """Whether JSON actions preserve the original text of the numbers that they do not modify."""
+    """Whether a JSON update keeps the exact formatting of the numbers that it does not modify."""
     _json: JsonBudget | None = None
 
     def __init__(
@@ -220,9 +219,7 @@ class Plan:
         return self._add(key, record, old) or record
 
     def count_written(self, value: bytes) -> Refused | None:
-        """Count a new value toward the command's limit on written bytes; return an error or
-        None.
-        """
+        """Add a value's size to the command's written bytes; return an error if over the limit."""
         self.written_bytes += len(value)
         limit = self.limits.written_bytes
         if self.written_bytes <= limit:
@@ -308,14 +305,14 @@ class Plan:
         )
 
     def _next_key(self, start: bytes, end: bytes | None) -> bytes | None:
-        """Return the first key in a range, ignoring the uncommitted deletes of this transaction.
+        """Return the first key in a range, even if this transaction has already deleted it.
 
-        The key is used only to check for required locks, and checking a deleted key is harmless.
+        That is harmless, because the key is only used to check which locks the write requires.
         """
         return next(self.keyspace.between(start, end), None)
 
     def touch(self, count: int) -> Refused | None:
-        """Count keys toward the command's limit on touched keys; return an error or None."""
+        """Add to the number of keys that the command touches; return an error if over the limit."""
         self.touched += count
         limit = self.limits.touched_entries
         if self.touched <= limit:
@@ -368,7 +365,7 @@ def delete_range(plan: Plan, command: DeleteRange) -> DeleteResult | Refused:
 
 
 def update(plan: Plan, command: Update) -> UpdateResult | Refused:
-    """Prepare an update. If no action changes the value, the lease may still be detached."""
+    """Plan an update. The key can be detached from its lease even if its value is unchanged."""
     key = command.key
     old = plan.keyspace.get(key) if plan.overlay is None else plan.overlay.get(key)
     value, previous = (None, None) if old is None else (old[0], KeyValue(key, *old))
@@ -396,7 +393,7 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
 
 
 def _bounded(plan: Plan, result: R) -> R:
-    """Limit the size of a result. Inside a transaction, only the combined result is limited."""
+    """Apply the response size limit. A transaction applies it later, to its whole result."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 
 
@@ -428,7 +425,7 @@ class Changed(NamedTuple):
 
 
 def apply_add(actions: Sequence[Action], value: bytes | None, value_bytes: int) -> Changed | None:
-    """Fast path for an update with one successful addition. Returns None in all other cases."""
+    """Fast path for an update that only adds a number. Returns None if it does not apply."""
     if len(actions) != 1 or actions[0].kind is not ActionKind.ADD:
         return None
     current, operand = 0 if value is None else number(value), actions[0].operand
@@ -501,9 +498,9 @@ class _Draft:
         self._tails = []
 
     def append(self, tail: bytes) -> None:
-        """Append lazily, so that many appends copy the value only once."""
+        """Buffer the bytes to append, so that a series of appends copies the value only once."""
         if self._edited:
-            self.value = self.value  # encodes the JSON document back to bytes
+            self.value = self.value  # the property's getter serialises the edited JSON to bytes
         elif not self._tails:
             self._document = Missing.MISSING
         self._tails.append(tail)
@@ -738,7 +735,7 @@ def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # 
 
 
 def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
-    """Read a range in a transaction. Keys deleted earlier in it still count as scanned keys."""
+    """Read a range in a transaction. Keys that it has deleted still count toward the scan limit."""
     overlay = plan.overlay
     assert overlay is not None
     entries: list[KeyValue] = []

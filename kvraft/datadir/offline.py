@@ -1,7 +1,7 @@
-"""Reads the state from stopped nodes, to back up without a quorum or to test a kvraft version.
+"""Reads the state of stopped nodes, for example to make a backup when there is no quorum.
 
 A log does not show which of its last entries were committed, so all entries are applied. The state
-then includes every acknowledged write, and possibly writes whose clients got no response.
+then includes every acknowledged write, and possibly some unacknowledged writes.
 """
 
 from collections.abc import Iterator, Sequence
@@ -117,7 +117,7 @@ def _apply(machine: StateMachine, entry: Entry) -> None:
 
 
 def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
-    """Yield the state as a backup file, in the message format of the snapshot RPC."""
+    """Yield a backup of the state in chunks, as the same messages that the snapshot RPC sends."""
     machine = stored.machine
     encoder = SnapshotEncoder(machine.index, stored.term, b"")
     head = encoder.header()

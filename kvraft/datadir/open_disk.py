@@ -45,7 +45,7 @@ from kvraft.storage.wal import WriteAheadLog
 logger = logging.getLogger("kvraft")
 
 RESTORED_INDEX = 2
-"""Log index of a restored snapshot. Index 1 is the placeholder entry of an empty log."""
+"""Log index given to a restored snapshot. An empty log already has a placeholder at index 1."""
 HEAD_BYTES = 4096
 """Number of bytes to read from the start of a snapshot's state to find its revision."""
 ANOTHER_BACKUP = "use another backup"
@@ -130,7 +130,7 @@ class OpenDisk:
         return [TermStart(*start) for start in self.directory.facts.term_starts]
 
     def prepare_for_the_next_start(self) -> None:
-        """On exit, report a missing data directory, and free reserved space on a full disk."""
+        """Before exit, report a missing data directory, and free reserved space if needed."""
         # The node is already exiting, and an error here must not hide the original cause.
         with contextlib.suppress(Exception):
             try:
@@ -225,10 +225,10 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
 def check_members(
     disk: Disk, directory: DataDirectory, peers: Collection[str], *, has_port: bool = True
 ) -> None:
-    """Reject a --peers list that differs from the initial members, as quorums might not overlap.
+    """Reject a --peers list that differs from the stored members, which could cause split brain.
 
     This also prevents turning a single-node store into a cluster with --peers. The check is skipped
-    once the log records the addresses of several members, if the node listens for peers.
+    for a node that listens for peers and already has the addresses of several members on disk.
     """
     facts = directory.facts
     if directory.identity.cluster_id and not facts.metadata.members:
@@ -238,7 +238,7 @@ def check_members(
     recorded, rejoins = facts.metadata.addresses, directory.identity.rejoining
     has_had_peers = recorded and max(len(recorded), len(facts.metadata.members)) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
-        return  # the stored member list may be outdated, so --peers cannot be checked against it
+        return  # skip the check, because the members may have changed since they were stored
     members = recorded or facts.metadata.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
@@ -248,7 +248,8 @@ def check_members(
     if not members or set(members) == set(peers):
         return
     names = ", ".join(sorted(members))
-    if 1 in (len(members), len(peers)):  # check even before bootstrap: a single node can commit
+    # A single node can commit writes on its own, so check it even if it has no cluster ID yet.
+    if 1 in (len(members), len(peers)):
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster with the members {names}",
@@ -264,7 +265,7 @@ def check_members(
 
 
 def refuse_single(directory: DataDirectory) -> None:
-    """Reject --join on a single-node store's data, because the node would keep serving alone."""
+    """Reject --join if the directory belongs to a single-node store, which would never join."""
     metadata = directory.facts.metadata
     if (
         len(metadata.members) == 1
@@ -294,10 +295,10 @@ def _commands(entry: Entry) -> Sequence[Command]:
 
 
 def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
-    """Mark an empty directory as rejoining after a disk loss; do nothing if it holds data.
+    """Mark an empty data directory as having lost its data, so that the node copies it from peers.
 
-    A node that has begun to bootstrap a cluster is not marked, even if its log is empty. Rejoining
-    nodes do not vote, so a crash of all nodes during bootstrap would otherwise leave no voters.
+    A marked node does not vote. A node that has begun to bootstrap a cluster is therefore never
+    marked: if all nodes crashed during bootstrap, no voters would be left.
     """
     identity = directory.identity
     if identity.rejoining:
@@ -315,7 +316,7 @@ def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
     snapshots = SnapshotStore.open(disk, directory.snapshot_path)
     wal = WriteAheadLog.open(disk, directory.wal_path, disk_id=directory.identity.disk_id)
     if directory.identity.cluster_id and not wal.sequence:
-        # A member has cast votes and acknowledged entries, so it must not start with an empty log.
+        # An empty log on a cluster member means that votes and acknowledged entries were lost.
         raise DamagedFile(
             directory.wal_path, 0, "the log is missing, but the node is a cluster member"
         )

@@ -1,8 +1,8 @@
-"""Quarantines a data directory that is found damaged at startup, so that the node can rejoin.
+"""Moves damaged data aside at startup, so that the node can rejoin and copy its peers' data.
 
-The data is moved aside only if every other voter confirms that its own data is valid, and another
-node has the entries that this node committed. A node with a damaged directory never gives that
-confirmation, so two members never discard their data at the same time.
+This requires that all other voters report intact data, and that another node has the entries that
+this node committed. A damaged node never reports intact data, so two members cannot discard their
+data at the same time.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from kvraft.storage.set_aside import is_set_aside
 logger = logging.getLogger("kvraft")
 
 PROBE_TIMEOUT_S: Final = 5.0
-"""How long a node with damaged data waits for its peers before it exits and can be restarted."""
+"""How long a node that finds its data damaged at startup waits for its peers before it exits."""
 LEFT_ADVICE: Final = (
     "nothing was changed, and the next start will try again. If a majority of the nodes is "
     "damaged, combine their data into a backup: kvraft snapshot save --data-dir A --data-dir B "
@@ -60,7 +60,7 @@ def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello])
 def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
 ) -> Iterator[str]:
-    """Yield each reason why it is unsafe to discard the damaged data, based on the peers' state."""
+    """Yield each reason why this node must not discard its damaged data yet."""
     if is_set_aside(Path(directory.path).name):
         yield "this folder holds damaged data that was set aside earlier; check --data-dir"
     if directory.stopped:
@@ -95,7 +95,7 @@ def _no_voter(hello: Hello | None) -> str | None:
 
 
 class _PeerProbe:
-    """Connects to the peers as a node without data, only to learn their state from handshakes."""
+    """Connects to the peers only to read the state that they report in the handshake."""
 
     def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
         self._transport = transport
@@ -147,7 +147,7 @@ class _PeerProbe:
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """Connect back to a peer that connected to this node, if it is in the same cluster."""
+        """When a peer of the same cluster connects, open a connection to it to learn its state."""
         if peer in self.heard:
             return
         if hello.cluster_id and any(
@@ -162,17 +162,17 @@ class _PeerProbe:
         self._dial(peer)
 
     def _ignore(self, *_: object, **__: object) -> None:
-        """Ignore the event; only responses to outgoing connections matter."""
+        """Do nothing. The probe of the peers needs only the events of outgoing connections."""
 
     on_outbound_down = on_inbound_down = on_introduced = _ignore
     on_message = on_piece = on_writable = _ignore
 
 
 async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> ServerConfig:
-    """Quarantine the damaged data, or raise StorageError if that is not safe now.
+    """Move the damaged data aside, or raise StorageError if that is not safe now.
 
-    Returns the server configuration for rejoining. The node joins through a member that has just
-    responded, because the peers in its settings may all have been removed from the cluster.
+    Returns the settings with which the node rejoins the cluster. They name a member that has just
+    responded, because the originally configured peers may no longer be members.
     """
     probe = _PeerProbe(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:

@@ -48,11 +48,11 @@ class _Log:
     committed_index: int = 0
     last_index: int = FIRST_INDEX
     lost_behind: int = 0
-    """Number of log records after the last intact entry that were once durable but are now lost."""
+    """Number of synced log records that are missing from the end of the recovered log."""
 
 
 class _Pieces:
-    """All intact log entries found so far, each with the previous entry's term if it is known."""
+    """The intact Raft entries collected from damaged logs, each linked to its predecessor."""
 
     def __init__(self) -> None:
         self._entries: dict[_Id, Entry] = {}
@@ -99,8 +99,7 @@ class _Pieces:
                     _MORE_DATA,
                 )
             found.append(self._entries[at])
-            # If the term of the preceding entry is unknown, assume that the term did not change.
-            # That entry is then used only if it exists with this term.
+            # If the preceding entry's term was not recorded, look for it under this entry's term.
             guess = base.term if at.log_index - 1 == base.log_index else at.term
             at = _Id(self._previous.get(at, guess), at.log_index - 1)
         if at != base:

@@ -26,7 +26,9 @@ from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
 
 BALLAST_BYTES = 16 << 20
-"""Size of the reserve file, which is deleted on a full disk so that the log can be compacted."""
+"""Size of a file that reserves disk space. If the disk fills up, the file is deleted to make room
+for log compaction.
+"""
 
 _IDENTITY = "identity"
 _IDENTITY_KIND = 0x49
@@ -110,7 +112,7 @@ class DataDirectory:
 
     def require_in_place(self) -> None:
         """Raise WrongDirectory if the data directory has vanished or been swapped for another."""
-        with suppress(DamagedFile, DiskFailed):  # the identity file exists but is unreadable
+        with suppress(DamagedFile, DiskFailed):  # an unreadable file does not imply a swap
             if identity_of(self._disk, self.path).disk_id != self.identity.disk_id:
                 raise WrongDirectory(
                     f"{self.path} was replaced by another data directory while the node was running"
@@ -119,12 +121,12 @@ class DataDirectory:
     def ensure_ballast(self, size: int = BALLAST_BYTES) -> bool:
         """Create the file that reserves disk space, if it is missing; return False if space is low.
 
-        Twice the file's size must be free, so that space just freed on a full disk stays available.
+        It is created only if twice its size is free, so that it does not fill the disk again.
         """
         if self._disk.exists(self.ballast_path):
             if self._disk.size(self.ballast_path) == size:
                 return True
-            self._disk.remove(self.ballast_path)  # a crash interrupted its allocation
+            self._disk.remove(self.ballast_path)  # wrong size: a crash interrupted its creation
         if self._disk.free_bytes(self.path) < 2 * size:
             return False
         try:
@@ -148,7 +150,7 @@ class DataDirectory:
 
 
 class DamagedDirectory:
-    """A locked data directory that may be damaged, with the metadata that is still readable."""
+    """Locks a data directory that may be damaged, and reads whatever metadata is still intact."""
 
     def __init__(self, disk: Disk, path: str) -> None:
         """Lock the directory and read its intact metadata. Raises AlreadyLocked if in use."""
@@ -207,7 +209,7 @@ def _opened(
             f"{path}: this directory belongs to {identity.node_name}, not to {node_name}",
             "check --name and --data-dir",
         )
-    # Sync the directory, as a killed process may have created files without syncing their names.
+    # Sync the directory, in case the previous process was killed before syncing new files in it.
     disk.sync_dir(path)
     return identity
 
@@ -222,7 +224,7 @@ def _created(
     new_disk_id: int,
 ) -> DirectoryIdentity:
     if any(map(is_set_aside, names)):
-        rejoin = True  # always rejoin, because the quarantined data may have included votes
+        rejoin = True  # the discarded data may have included votes, so the node must rejoin
         names = [name for name in names if not is_set_aside(name) and name != _BALLAST]
     _refuse_a_folder_beside(disk, path, names)
     strange = [name for name in names if name not in _HARMLESS]

@@ -29,7 +29,7 @@ _DIRECT_BYTES = 4 << 10
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
-"""Error codes which mean that a file system cannot fsync, at least not directories."""
+"""The errno values with which a file system reports that it does not support directory fsync."""
 CANNOT_SYNC_DIRECTORIES = (
     "this file system cannot make new files durable (typical of folders shared from Windows); "
     "use a local Linux disk, or a named volume in a container"
@@ -130,15 +130,15 @@ class OsDisk:
                     raise DiskFailed(str(existing), "mkdir", to)
                 missing.append(existing)
                 existing = existing.parent
-        # Sync the parent of the deepest existing directory, because an earlier process may have
-        # been killed between mkdir and fsync. Skip this if the parent is unreadable, as kvraft then
-        # did not create the directory.
+        # An earlier process may have been killed between mkdir and fsync, so sync the parent of the
+        # deepest directory that exists. If that parent is unreadable, kvraft did not create
+        # anything in it, and the sync is skipped.
         if os.access(existing.parent, os.R_OK):
             try:
                 self.sync_dir(str(existing.parent))
             except DiskFailed as error:
                 if missing or not _syncs_nothing(error.__cause__):
-                    # Tolerate only a parent whose file system does not support fsync.
+                    # Ignore the error only if the file system does not support fsync.
                     raise
         for level in reversed(missing):
             with _explained("mkdir", str(level)):

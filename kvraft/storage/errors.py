@@ -14,7 +14,7 @@ REJOIN_TAG = "[NEEDS_REJOIN]"
 
 
 class AdvisedError(Exception):
-    """An error for operators that stores the problem and the advice on fixing it separately."""
+    """An error for operators, with separate fields for the problem and the suggested fix."""
 
     needs_rejoin = False
     """Whether the node's data is unusable, so that it must get the data from the other members."""

@@ -17,7 +17,7 @@ from kvraft.storage.small_file import SmallFile, require_content
 _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
-"""The fields that kvraft 0.2 accepts. To allow a downgrade, other fields are saved only if set."""
+"""The fields that kvraft 0.2 can read. Newer fields are omitted when empty, to allow downgrades."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
 _COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, entry index, entry term, node's current term
@@ -28,9 +28,9 @@ _SLOT_BYTES: Final = 512
 """The commit index is stored twice, in separate sectors, so a torn write leaves one copy intact."""
 
 CommitRecord = tuple[int, int, int]
-"""A committed entry's index and term, and the term in which the node learned of the commit."""
+"""A committed entry's index and term, and the node's current term when it saw the commit."""
 Start = tuple[int, int, int]
-"""Identifies a term's history: its first entry's index and term, and a hash of the next entry."""
+"""The start of a term: the index and term of its first entry, and a hash of the second entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +38,11 @@ class NodeMetadata:
     """The membership state that determines whether this node may run and vote."""
 
     members: Mapping[str, int] = field(default_factory=dict)
-    """The members and their data directory IDs (0 if unknown), saved before this node first votes.
-    If the mapping is empty, the node belongs to no cluster yet and does not vote.
+    """Maps each member's name to the ID of its data directory (0 if unknown). The mapping is saved
+    before this node first votes. While it is empty, the node does not vote.
     """
     origin: int = 0
-    """Fingerprint of the backup from which another member restored this cluster, or 0."""
+    """A hash that identifies the backup from which another member restored this cluster, or 0."""
     stopped: str = ""
     """Why the node halted to protect its data; empty if it did not, or was resumed."""
     disk_ids: Sequence[int] = ()
@@ -50,26 +50,26 @@ class NodeMetadata:
     next_disk_id: int = 0
     """The ID that this data directory will use once the cluster has recorded it, or 0."""
     successors: Sequence[tuple[int, int]] = ()
-    """(old ID, new ID) pairs for the data directories of other members. If a peer presents an old
-    ID and does not know the new one, it was started on an outdated copy of its data.
+    """(old ID, new ID) pairs that record how other members' data directory IDs have changed. They
+    are used to detect a peer that was started on an outdated copy of its data.
     """
     members_index: int = 0
-    """Index of the log entry that recorded this data directory's current ID. `members` is the
-    member list as of that entry. This node's own log may not contain the entry yet.
+    """Index of the log entry that registered the current ID of this data directory with the
+    cluster. `members` reflects that entry, even if this node has not received the entry yet.
     """
     addresses: Mapping[str, str] = field(default_factory=dict)
     """Member addresses cached from the log, for use before the log is read or if it is damaged.
     This cache is never used to count a quorum.
     """
     given: Mapping[str, str] = field(default_factory=dict)
-    """The addresses given in `--peers` and `--join` at an earlier start. They are updated only when
-    the node runs at the address that the cluster has recorded for it.
+    """The values of `--peers` and `--join` saved at an earlier start. They are saved again only if
+    the node's own address matches its address in the cluster's member list.
     """
     is_removed: bool = False
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:
-    """Return whether the node may have voted. It always saves its metadata file before voting."""
+    """Return whether the node might have voted, which it never does without a metadata file."""
     return disk.exists(f"{path}/{_METADATA}")
 
 

@@ -21,8 +21,7 @@ class Offsets:
         self._disk = disk
         self._directory = directory
         self._salt = salt_of(disk_id)
-        # Items are (sequence number, segment, offset). No lock is needed: list operations are
-        # atomic.
+        # (sequence number, segment, offset) tuples. List operations are atomic, so need no lock.
         self._noted: list[tuple[int, int, int]] = []
 
     def note(self, segment: int, starts: Iterable[tuple[int, int]]) -> None:
@@ -38,7 +37,7 @@ class Offsets:
         del self._noted[: bisect_right(self._noted, segment, key=_SEGMENT)]
 
     def read(self, sequence: int) -> list[Record]:
-        """Read a synced record and the following records up to the next indexed one.
+        """Read a batch of log records that starts at the synced record `sequence`.
 
         Raises DamagedLog. A partly written record fails its checksum, so it is never returned.
         """

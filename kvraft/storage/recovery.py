@@ -75,7 +75,7 @@ def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
         log.offsets.note(first, segment.starts)
         log.records.extend(segment.records)
         log.sequence, log.tail_bytes = segment.sequence, segment.end
-    # Sync the directory, as a killed process may have created files without syncing their names.
+    # Sync the directory, in case the previous process was killed before syncing new files in it.
     disk.sync_dir(directory)
     return log
 
@@ -99,7 +99,7 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
     highest = missing + len(data) // FRAME_BYTES
     for offset in range(segment.end, min(limit, len(data) - FRAME_BYTES + 1)):
         if data[offset]:
-            continue  # record lengths are below 2**24, so a record starts with a zero byte
+            continue  # every record starts with a zero byte, the high byte of its length
         # Test the cheap header fields first, or crafted data could make this scan quadratic.
         sequence, durable = claimed(data, offset)
         if missing <= durable <= sequence <= highest and decode(data, offset, salt):

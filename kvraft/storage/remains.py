@@ -23,8 +23,8 @@ def whole_snapshots(disk: Disk, directory: str) -> Iterator[SnapshotFile]:
 def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
     """Yield a log's intact records in order. A gap in the sequence numbers indicates damage.
 
-    `disk_id` is the data directory's ID, needed for checksums; if 0, it is read from the log. A
-    marker record that confirms an fsync has the same sequence number as the record before it.
+    Checksums are seeded with the data directory's ID, `disk_id`. Pass 0 to read it from the log.
+    The records include fsync markers, which repeat the sequence number of the preceding record.
     """
     for first in segment_names(disk.listdir(directory) if disk.exists(directory) else ()):
         data = memoryview(_readable(disk, segment_path(directory, first)))

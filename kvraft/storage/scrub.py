@@ -32,7 +32,7 @@ class Damage(NamedTuple):
 
 
 class Progress(Enum):
-    """The state of a background scan of the files that has found no damage: running or complete."""
+    """Whether the background check of the node's files is still running or finished cleanly."""
 
     GOES_ON = "the pass is not over"
     ALL_WHOLE = "the pass is over"
@@ -60,7 +60,7 @@ class _Uncached:
 
 
 class Scrubber:
-    """Verifies files on the thread that also deletes them, so that none vanishes mid-check."""
+    """Verifies a node's files. It runs on the thread that deletes files, to avoid races."""
 
     def __init__(self, directory: DataDirectory, wal: WriteAheadLog, store: SnapshotStore) -> None:
         self._disk = store.disk
@@ -71,7 +71,7 @@ class Scrubber:
         self._steps = self._pass()
 
     def step(self, *, anew: bool) -> Damage | Progress:
-        """Verify the next piece of the node's files (blocking). With `anew`, start from the top.
+        """Verify the next piece of the node's files (blocking). `anew` restarts the scan.
 
         The scan also restarts after finding damage. Raises WrongDirectory if the directory is gone.
         """
@@ -112,8 +112,7 @@ class Scrubber:
                     return
 
     def _log(self) -> Iterator[None]:
-        """Verify the log records that are durable at the start of this call."""
-        # Read the sequence number first, so that the segment list includes every record up to it.
+        # Read the durable sequence number before listing the segments, so that none is missed.
         durable, firsts = self._wal.durable, self._wal.segments()
         for first, following in zip(firsts, [*firsts[1:], None], strict=False):
             if following is None:
@@ -122,7 +121,7 @@ class Scrubber:
                 yield from self._segment(first, following - 1, is_closed=True)
 
     def _segment(self, first: int, last: int, *, is_closed: bool = False) -> Iterator[None]:
-        """Verify a log segment's records and, if the segment is complete, that nothing follows."""
+        """Verify a log segment's records. A closed segment must also have no trailing bytes."""
         path, offset, sequence = segment_path(self._directory.wal_path, first), 0, first - 1
         while first in self._wal.segments():
             if sequence >= last and (not is_closed or offset == self._disk.size(path)):

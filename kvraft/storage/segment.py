@@ -1,7 +1,7 @@
-"""The naming, header record and parsing of one segment file of the write-ahead log.
+"""The name and format of one segment file of the write-ahead log.
 
-A segment starts with a header and a preamble: records that repeat state from older segments. The
-header holds the data directory's ID and the preamble's length, so a torn preamble is detected.
+A segment starts with a header, followed by a preamble of records that repeat state from older
+segments. The header stores the preamble's length, so an incomplete preamble can be detected.
 """
 
 import re
@@ -70,7 +70,7 @@ class Segment:
 
     @property
     def complete(self) -> bool:
-        """Whether the header and all records that repeat state from older segments are intact."""
+        """Whether the segment's header and the state records that follow it are all intact."""
         return self.preamble is not None and len(self.records) >= self.preamble
 
 
@@ -111,8 +111,8 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
 def _read_records(data: memoryview, segment: Segment, salt: int) -> None:
     while frame := decode(data, segment.end, salt):
         if frame.kind == MARK and frame.sequence == segment.sequence:
-            # A marker that confirms an fsync has no sequence number of its own. It becomes durable
-            # together with the next record, so index it under that record's number.
+            # An fsync marker has no sequence number of its own. Index it under the number of the
+            # next record, because the two are synced together.
             segment.starts.append((frame.sequence + 1, segment.end))
         elif frame.kind <= LAST_FREE_KIND and frame.sequence == segment.sequence + 1:
             payload = bytes(data[frame.start : frame.end])

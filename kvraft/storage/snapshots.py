@@ -84,8 +84,8 @@ class SnapshotStore:
         names = disk.listdir(directory)
         if _CURRENT in names:
             store.current = store._read_current(names)
-        # A killed process may have created files without syncing their names. Sync the directory
-        # before older snapshots are removed and the log is compacted.
+        # The previous process may have been killed before it synced the directory. Make the current
+        # snapshot durable now, before older snapshots and log segments are deleted.
         disk.sync_dir(directory)
         store._remove_strays(names)
         return store

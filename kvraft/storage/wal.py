@@ -1,8 +1,10 @@
 """The write-ahead log, which stores a node's log entries and votes in order.
 
-Only the event loop's thread may call `append` and `take`. Any thread may call `write` and `mark`,
-but never concurrently. `drop_before` may run on one further thread. A batch must be fully written
-before the next one is taken, because crash recovery depends on that.
+Rules for threads:
+- Only the event loop's thread may call `append` and `take`.
+- Any thread may call `write` and `mark`, but only one thread at a time.
+- One other thread may call `drop_before`.
+- Crash recovery requires that each batch is fully written before `take` is called again.
 """
 
 from collections import deque
@@ -60,10 +62,9 @@ class WriteAheadLog:
         self.sequence = found.sequence
         """Sequence number of the last appended record."""
         self.preamble: Callable[[], Sequence[tuple[int, int, bytes]]] = _no_preamble
-        """Callback that returns the first records of each new segment, as (kind, version, payload).
-
-        These records repeat the state that is still needed from older segments, so that those
-        segments can be deleted. The callback runs on the event loop, before the next append.
+        """Callback that returns the (kind, version, payload) records that start each new segment.
+        They repeat any state that is still needed from older segments, so that those can be
+        deleted. The callback runs on the event loop, before the next record is appended.
         """
         self.fsyncs = 0
         self.bytes_written = 0
@@ -83,8 +84,8 @@ class WriteAheadLog:
         self._salt = salt_of(disk_id)
         self._segments = found.segments
         self._offsets = found.offsets
-        self._begun_at = -found.tail_bytes  # value of `bytes_written` when this segment began
-        self._note_at = 0  # index the next record's offset once `bytes_written` reaches this
+        self._begun_at = -found.tail_bytes  # `bytes_written` at the current segment's start
+        self._note_at = 0  # `bytes_written` at which the next offset index entry is due
         self._file: File | None = None
         self._new_segment: int | None = None  # a new segment that still needs a directory fsync
         self._written = self._durable = self._marked = found.sequence
@@ -116,10 +117,10 @@ class WriteAheadLog:
         return self._buffer(kind, version, payload)
 
     def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
-        """Start a new segment in the buffer, and return its first sequence number.
+        """Start a new segment in the write buffer, and return its first sequence number.
 
-        `records` are added to the segment's initial records (at most 65,535 in total). After a
-        crash, either all initial records exist or the segment is discarded.
+        The segment begins with the records from `self.preamble`, followed by `records` (at most
+        65,535 in total). If a crash leaves any of them missing, recovery discards the segment.
         """
         preamble, first = [*self.preamble(), *records], self.sequence + 1
         self._chunks.append(_Chunk(opens_segment=True))
@@ -157,7 +158,10 @@ class WriteAheadLog:
         return self._durable
 
     def mark(self) -> None:
-        """Record that the last fsync completed, so that recovery can detect later corruption."""
+        """Append a marker saying that all earlier records are synced.
+
+        Recovery can then tell corruption of those records from a torn write.
+        """
         if self._failed or self._file is None or self._marked == self._durable:
             return
         self._failed = True
@@ -167,7 +171,7 @@ class WriteAheadLog:
         self._failed = False
 
     def read(self, sequence: int) -> list[Record]:
-        """Read a synced record and some following records (blocking, but usually from cache)."""
+        """Read a batch of records that starts at the synced record `sequence` (blocking)."""
         return self._offsets.read(sequence)
 
     def segments(self) -> list[int]:

@@ -10,10 +10,10 @@ from kvraft.storage.errors import DiskFailed, StorageError
 from kvraft.storage.wal import Batch, WriteAheadLog
 
 IDLE_MARK_S = 0.05
-"""Idle time after which the log gets a marker that proves its last batch was synced."""
+"""After this much idle time, a marker is appended to the WAL to record that it is fully synced."""
 QUICK_MS = 1.0
-"""If the mean write latency is below this, the event loop writes the log itself. Using a thread
-costs two wake-ups, which took a fifth of a put's latency (measured with 3 processes on 2 cores).
+"""If the mean write latency is below this, the WAL is written directly on the event loop. Handing
+the write to a thread took a fifth of a put's latency (measured with 3 processes on 2 cores).
 """
 UNKNOWN_MS = 10.0
 """Initial estimate of the write latency, high enough that the first writes use the thread."""
@@ -21,8 +21,8 @@ MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
 HICCUP_MS = 3.0
 STALL_MS = 50.0
-"""When the mean write latency is computed, latencies between HICCUP_MS and STALL_MS are reduced to
-HICCUP_MS. Such delays often come from a busy CPU, and should not make a fast disk appear slow.
+"""Write latencies below this value count as at most HICCUP_MS in the mean latency. Such short
+delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
 QUICK_BYTES = 16 << 10
 """Largest batch that is written directly on the event loop."""
@@ -82,7 +82,7 @@ class LogWriter:
         return 0.0 if self._started_at is None else (time.monotonic() - self._started_at) * 1000
 
     def take_slowest_ms(self) -> float:
-        """Return the longest write time since the last call, including the batch in flight."""
+        """Return the duration of the slowest write since the last call, even if still running."""
         recent, self._recent_ms = self._recent_ms, 0.0
         return max(recent, self.busy_ms())
 

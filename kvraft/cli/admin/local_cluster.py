@@ -185,10 +185,9 @@ def _read_description(file: Path) -> tuple[int, int]:
 
 @contextlib.contextmanager
 def claimed(cluster: LocalCluster) -> Iterator[None]:
-    """Reserve the cluster's ports, waiting for any other `cluster start` that has reserved them.
+    """Reserve the cluster's ports; wait if another `kvraft cluster start` has reserved them.
 
-    Otherwise another cluster could start between the port check and the moment when a node listens,
-    and nodes from two directories would form one cluster.
+    Otherwise two clusters that start at once could both find the ports free, and mix their nodes.
     """
     with contextlib.ExitStack() as claims:
         for node in cluster.nodes:
@@ -215,11 +214,11 @@ def start(
     backup: Path | None = None,
     http: bool = False,
 ) -> list[LocalNode]:
-    """Start all stopped nodes and return them. If any start fails, stop these nodes again.
+    """Start all stopped nodes and return them. If one fails to start, stop the rest again.
 
-    `extra` holds further options for `kvraft serve`. With `http`, nodes serve HTTP if their HTTP
-    port is free. Nodes in `rejoin` start empty and copy the other nodes' data. A new cluster is
-    bootstrapped from `backup`; a later call resumes an interrupted restore.
+    `extra` holds more options for `kvraft serve`. `http` enables HTTP on nodes whose port is free.
+    The nodes named in `rejoin` start empty and copy their data from the other nodes.
+    `backup` is restored into a new cluster. If that is interrupted, the next call resumes it.
     """
     _check_rejoining(cluster, rejoin)
     if backup is None and unfinished_restore(cluster.directory) is None:
@@ -276,14 +275,14 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
 def _check_majority_has_data(cluster: LocalCluster, rejoin: Sequence[str]) -> None:
     """Refuse to start if most nodes lack data, because the cluster could never reach a quorum.
 
-    A node's disk has a cluster ID only after an election, so a majority must have voted by then.
-    Version 0.1 did not record votes, so a node that has the cluster ID also counts as having data.
+    A node counts as having data if it has voted. Because kvraft 0.1 did not record votes, a stored
+    cluster ID counts too. The ID is assigned only after an election, in which a majority voted.
     """
     members, lacking = [], []
     for node in cluster.nodes:
         path = str(node.data)
         empty = not node.data.is_symlink() and not any(node.data.glob("*"))
-        with contextlib.suppress(StorageError, ValueError):  # left for the node to report
+        with contextlib.suppress(StorageError, ValueError):  # the node reports errors at startup
             identity = None if empty or node.name in rejoin else identity_of(OsDisk(), path)
             voted = may_have_voted(OsDisk(), path)
             if identity is None or not (voted or identity.cluster_id):
@@ -349,9 +348,9 @@ def forget_restore(directory: Path) -> None:
 
 
 def _needs_backup(data: Path) -> bool:
-    """Return whether a stopped node's data directory still has to be restored.
+    """Return whether the backup still has to be restored into a stopped node's data directory.
 
-    Also removes the snapshot of an interrupted restore, because the node would refuse to start.
+    A snapshot left by an interrupted restore is deleted, as it would keep the node from starting.
     """
     disk, path = OsDisk(), str(data)
     try:
@@ -373,7 +372,7 @@ def _needs_backup(data: Path) -> bool:
 
 @contextlib.contextmanager
 def _described(cluster: LocalCluster) -> Iterator[None]:
-    """Lock the cluster's directory against a concurrent `cluster start`; write `cluster.json`."""
+    """Lock the cluster's directory against concurrent starts, and write `cluster.json`."""
     description = {"nodes": len(cluster.nodes), "base_port": cluster.nodes[0].client_port}
     try:
         cluster.directory.mkdir(parents=True, exist_ok=True)
@@ -476,13 +475,15 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
-    command += ["--peer-listen", node.peer]  # even a single node, so that members can join
+    # Even a single node listens for peers, so that members can be added later.
+    command += ["--peer-listen", node.peer]
     command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
     command += extra
     environment = {
         name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
     }
-    environment[f"{PREFIX}REJOIN"] = "false"  # start a new cluster without `kvraft bootstrap`
+    # Let empty nodes form a new cluster without waiting for `kvraft bootstrap`.
+    environment[f"{PREFIX}REJOIN"] = "false"
     try:
         node.directory.mkdir(parents=True, exist_ok=True)
         with node.log.open("ab") as log, (node.directory / "pid").open("w") as file:
@@ -497,7 +498,7 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
             try:
                 file.write(f"{process.pid}\n")
                 file.flush()
-            except OSError:  # without its pid file, nobody could find the node again
+            except OSError:  # kill the node, as it could not be found without a pid file
                 process.kill()
                 process.wait()
                 raise

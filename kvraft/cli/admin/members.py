@@ -43,7 +43,7 @@ Wait = Annotated[
 
 
 class _Group(Group):
-    """Explains why `member promote` and `member update`, known from etcd, are not needed."""
+    """The `member` command group, which explains why etcd's `promote` and `update` are absent."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] in NO_MEMBER_COMMANDS and not ctx.resilient_parsing:
@@ -254,7 +254,8 @@ def _add(
     """Add learners, and print the `kvraft serve` command for each that has not connected yet."""
     with asking(kv, f"member list{settings.cluster_options}"):
         kv.add_members(new)
-    if not any(each.peer_address for each in found.values()):  # none stored until this add
+    # If the cluster had no peer addresses yet, adding members has just stored them.
+    if not any(each.peer_address for each in found.values()):
         found = _members(kv)
     added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
     found = {**added, **found}
@@ -327,7 +328,7 @@ def _await_voters(
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
-    """Raise an error if a new member was removed meanwhile, or joined from another address."""
+    """Raise an error if a newly added member has been removed or has a different address."""
     for name, address in new.items():
         if name not in found:
             raise InvalidRequest(f"another client has removed {name} after it was added{also}")

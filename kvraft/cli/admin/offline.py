@@ -40,9 +40,9 @@ ANOTHER = (
 def read_directories(
     data_dirs: Sequence[Path], before: int | None = None, *, only_whole: bool = False
 ) -> "StoredState":
-    """Return the key-value state stored in data directories, or raise BadParameter.
+    """Return the key-value state stored in the given data directories, or raise BadParameter.
 
-    With `only_whole`, read only the first directory, and fail on damage instead of salvaging data.
+    With `only_whole`, only the first directory is read, and any damage to it is an error.
     """
     from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - server code
     from kvraft.datadir.offline import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415

@@ -114,7 +114,7 @@ def bootstrap(
 
 
 def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
-    """Refuse to bootstrap if the endpoints include both an existing cluster and other nodes."""
+    """Refuse to bootstrap a new cluster if some endpoints already belong to another cluster."""
     full = [each for each in statuses if each.cluster_id]
     members = {name for each in full for name in (*each.voters, *each.learners)}
     strangers = [each.name for each in statuses if each.name and each.name not in members]

@@ -26,8 +26,8 @@ START_WAIT_S = 30.0
 """Startup fails if no node makes progress for this long. Loading much data can take minutes."""
 PROBE_S = 1.0
 STEPS = {"busy": 1.0, "received": 1 << 20}
-"""Minimum increase of a counter that shows that a starting node makes progress: one second of CPU
-time, or 1 MiB received from peers (more than heartbeats). Any increase of a log index also counts.
+"""A starting node is considered to make progress if it uses another second of CPU time, or receives
+another MiB from its peers. Heartbeats alone amount to less. A growing log index is progress too.
 """
 
 
@@ -36,8 +36,8 @@ def wait_until_ready(
 ) -> None:
     """Wait until all nodes have a quorum and a linearizable read succeeds, or raise ClusterError.
 
-    The timeout restarts whenever a node makes progress. If the cluster works without the failed
-    nodes, only those nodes are stopped; otherwise all nodes in `started` are stopped.
+    The timeout restarts whenever a node makes progress. Nodes that fail to become ready are
+    stopped. If the cluster cannot work without them, all nodes in `started` are stopped.
     """
     patience = ProgressTimeout(timeout_s)
     with stopped_on_failure(started):

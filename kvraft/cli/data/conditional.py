@@ -22,7 +22,7 @@ from kvraft_client.values import Replayable, Unmet
 def condition_of(
     texts: Sequence[str], key: str | None = None, values: Values | None = None
 ) -> Condition | None:
-    """Combine all `--if` values with AND. A clause that names no key refers to `key`."""
+    """Combine all `--if` conditions with AND. `key` is the default key for their comparisons."""
     if not texts:
         return None
     from kvraft_client.text import parse_condition  # noqa: PLC0415 - loads the parser

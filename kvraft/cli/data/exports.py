@@ -45,7 +45,7 @@ class _Form(Enum):
 class _Entry(NamedTuple):
     key: bytes
     may_lack_value: bool
-    """Whether the value is absent from an etcd export, where it may be empty or not exported."""
+    """True if an etcd export has no value for this key: it is either empty or was not exported."""
 
 
 @dataclass
@@ -60,7 +60,7 @@ class Export:
     is_partial: bool = False
     """Whether the export was truncated, for example by a limit on the number of keys."""
     valueless: set[bytes] = field(default_factory=set)
-    """Keys whose values may be missing because the file was made by `etcdctl get --keys-only`."""
+    """Keys that appear to have been exported without values, by `etcdctl get --keys-only`."""
 
 
 def read(path: Path) -> Export:
@@ -80,8 +80,8 @@ def read(path: Path) -> Export:
     export = Export()
     listings = [_add_all(export, document) for document in _documents(text)]
     whole_file = [entry for listing in listings for entry in listing]
-    # Detect exports made with --keys-only, in which every value is empty. A JSON document with only
-    # one key may really have an empty value, so it is checked together with the whole file.
+    # If all values in the file, or in one of its JSON documents, are empty, assume an export with
+    # --keys-only. A document with a single key is not enough evidence by itself.
     for listing in (whole_file, *(each for each in listings if len(each) > 1)):
         if all(entry.may_lack_value for entry in listing):
             export.valueless.update(entry.key for entry in listing)

@@ -109,7 +109,7 @@ class Importer:
 
     @property
     def is_refused(self) -> bool:
-        """Whether the import must stop: stored values differ, and no option resolves that."""
+        """Whether keys exist with different values, and the user chose no way to handle them."""
         return bool(self.different) and not (self._overwrite or self._skips)
 
     @property
@@ -138,7 +138,7 @@ class Importer:
             yield chunk
 
     def _write(self, keys: Sequence[bytes]) -> None:
-        """Write a batch. If another client created some of its keys, retry with the absent keys."""
+        """Write a batch of keys. If another client creates some first, retry without those keys."""
         from kvraft_client.operations import put  # noqa: PLC0415 - loads gRPC
 
         while keys:

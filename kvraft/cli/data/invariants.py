@@ -130,7 +130,7 @@ def invariant_json(invariant: Invariant) -> dict[str, Any]:
 
 
 def _named(key: str | None, prefix: str | None) -> tuple[str | None, str | None]:
-    """Treat a name that ends in `*` as a prefix, which is how `invariant list` prints prefixes."""
+    """Treat a key that ends in `*` as a prefix, matching the output of `invariant list`."""
     if key is not None and key.endswith("*"):
         return None, prefix_of(key)
     return key, None if prefix is None else prefix_of(prefix)

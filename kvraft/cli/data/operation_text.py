@@ -64,7 +64,6 @@ class _Parser:
         return str(self._values[word[1:]]) if self._is_named(word) else word
 
     def _write(self, words: list[str]) -> Operation | None:
-        """Parse a put or an update; options come last, after at least one value or action."""
         if words[0] == "update" and words[2:] == ["--detach"]:
             return self._update(self._plain(words[1]), [], **_DETACHED)
         options = next(
@@ -123,10 +122,10 @@ _PLAIN = re.compile(r"""(?:[^\s'"\\]|\\[\s'"])+""")
 
 
 def words_of(text: str) -> list[str]:
-    """Split a text into words, or raise InvalidRequest if a word is ambiguous.
+    """Split a text into words as a shell does, but keep unquoted JSON exactly as written.
 
-    Within an unquoted word, a shell drops quotes and backslashes: `{"a":1}` becomes `{a:1}`. JSON
-    is accepted as written; any other word with quotes inside must be quoted as a whole.
+    A shell would turn `{"a":1}` into `{a:1}`. Any other word that is only partly quoted is
+    ambiguous, and raises InvalidRequest.
     """
     stream = io.StringIO(text)
     lexer = shlex.shlex(stream, posix=True)
@@ -147,7 +146,6 @@ def _next(lexer: shlex.shlex, text: str) -> str | None:
 
 
 def _intended_word(written: str, read: str) -> str:
-    """Return a word as the shell would parse it, except that unquoted JSON is kept as written."""
     if _QUOTED.fullmatch(written) or _PLAIN.fullmatch(written):
         return read
     if _is_json(written):

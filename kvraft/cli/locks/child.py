@@ -18,7 +18,7 @@ POLL_S = 0.05
 TERMINAL_SIGNALS = frozenset({signal.SIGINT, signal.SIGQUIT})
 """Signals that a terminal sends to all processes in its foreground group."""
 COMMAND_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
-"""Signals that are forwarded to the command, but not to its descendants, which they would kill."""
+"""Signals forwarded only to the command itself, because they would kill its child processes."""
 FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *COMMAND_SIGNALS)
 
 
@@ -34,7 +34,7 @@ class Child:
         """Start the command, or raise OSError."""
         has_group = not _has_terminal()
         self._unrelated = frozenset(descendants_of(os.getpid()))
-        """Existing children that must not be signalled, as in `service & exec kvraft lock ...`."""
+        """Child processes that existed before the command started. They are never signalled."""
         self._process = subprocess.Popen(  # noqa: S603 - runs the user's command
             command,
             env=environment,
@@ -67,7 +67,7 @@ class Child:
             if pid == self._process.pid:
                 break
         self._process.returncode = os.waitstatus_to_exitcode(status)
-        # Wake up the waiting thread. If the pipe is full, that thread will wake up anyway.
+        # Wake up the thread in `wait()`. A full pipe means that a wake-up is already pending.
         with suppress(BlockingIOError):
             os.write(pipe, b"\0")
 
@@ -83,8 +83,8 @@ class Child:
     def end(self, left_s: Callable[[], float]) -> None:
         """Send SIGTERM to the command and its descendants, then SIGKILL after the grace period.
 
-        Another thread must be blocked in `wait()`. Orphaned descendants outside the command's
-        process group are found only within an `adopting_orphans()` block.
+        Call this only while another thread is in `wait()`. Orphans that have left the command's
+        process group are signalled only if `adopting_orphans()` is active.
         """
         known = self._processes()
         self._send_all(signal.SIGTERM, known)
@@ -104,7 +104,7 @@ class Child:
         return descendants_of(os.getpid(), excluding=self._unrelated)
 
     def _may_have_others(self) -> bool:
-        """Return whether the command still runs, or, without /proc, any process in its group."""
+        """Return whether the command is running. Without /proc, check its whole process group."""
         if self._process.returncode is None:
             return True
         if ARE_VISIBLE or self._group is None:
@@ -145,7 +145,7 @@ def _has_terminal() -> bool:
 
 
 class Signals:
-    """Handles signals: exits while waiting for the lock, and later forwards them to the command."""
+    """Handles signals: exits if the command has not started yet, and otherwise forwards them."""
 
     def __init__(self) -> None:
         self.is_waiting = True

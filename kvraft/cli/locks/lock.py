@@ -59,7 +59,7 @@ Grace = Annotated[
 
 
 class LockPage(Page):
-    """Warns if `--` is missing, so that kvraft has taken options that were meant for COMMAND."""
+    """Warns if kvraft consumed options meant for the user's command because `--` was omitted."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         words = [*args]
@@ -144,7 +144,7 @@ def _refuse_own(kv: "Client", name: str) -> None:
     token = os.environ.get("KVRAFT_FENCE", "")
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
         return
-    if kv.check_fence(name, int(token)):  # the inherited fencing token may be outdated
+    if kv.check_fence(name, int(token)):  # the parent process may have lost the lock by now
         raise AlreadyHeld(
             f"{name!r} is already held by the enclosing kvraft lock command, which started this "
             "process"

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft_client.lock_values import JobState
 
 WAIT_TTLS = 1.5
-"""Default wait for the job's lock, as a multiple of the TTL, so a dead holder's lease expires."""
+"""Default wait for the job's lock, in lease TTLs: enough for a crashed holder's lease to expire."""
 POLL_S = 1.0
 """Interval at which a waiting machine checks whether another machine has started the same run."""
 
@@ -156,9 +156,9 @@ def _require_executable(command: list[str]) -> None:
 def _attempt(
     kv: "Client", job: "Once", run: Callable[["Lock"], int], *, retry: bool
 ) -> "JobState | None":
-    """Try once to run the job. Return the run's state, or None if the run has yet to happen.
+    """Try once to run the job. Return the job's state, or None if it still needs to be run.
 
-    Raises typer.Exit if the command ran on this machine and failed.
+    Raises typer.Exit if the job's command ran on this machine and failed.
     """
     from kvraft_client._sync.elections import state_of  # noqa: PLC0415 - loads gRPC
 
@@ -172,7 +172,8 @@ def _attempt(
     except CommandFailed:
         raise typer.Exit(status) from None
     except LockTimeout:
-        # The lock's holder may be running another period, so check this period's record.
+        # The lock holder may be running the job for another period, such as the previous day. Look
+        # up whether the job has run for the current period.
         record = kv.get(job.marker)
         state = None if record is None else state_of(kv, record)
         return None if retry and state in ("failed", "crashed") else state

@@ -27,9 +27,9 @@ ATTEMPT_S = 2.5
 
 
 class FrequentRenewals:
-    """Renews a lease immediately, and then frequently until the `with` block exits.
+    """A context manager that renews a lease on entry, and then at short intervals.
 
-    While a renewal is pending, further renewals start on new connections every half interval.
+    If a renewal gets no response within half an interval, another is sent on a new connection.
     """
 
     def __init__(self, lease: Lease) -> None:
@@ -38,7 +38,7 @@ class FrequentRenewals:
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._idle: Caller | None = lease.caller
-        """The connection pool that last renewed the lease, or None while a renewal is using it."""
+        """The connection pool to use for the next lease renewal; None while it is in use."""
         self._opened: set[Caller] = set()
         """Connections that this object opened and must close."""
         self._scheduler = threading.Thread(target=self._schedule, daemon=True)
@@ -78,7 +78,7 @@ class FrequentRenewals:
         except KvraftError:
             self._close(caller)
             return
-        # A new connection does not verify the cluster ID, so ignore responses from other clusters.
+        # A new connection may have reached a different cluster. If so, ignore the response.
         if answer.result.header.cluster_id != self._lease.cluster_id:
             self._close(caller)
             return

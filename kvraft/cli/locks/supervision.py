@@ -21,15 +21,15 @@ LOST = 76
 GRACE_S = 5.0
 """Default time between SIGTERM and SIGKILL."""
 POLL_S = 0.25
-"""Interval for rechecking the lease deadline, because timeouts pause during system suspend."""
+"""How often the lease deadline is checked. One long timer would miss time spent in suspend."""
 FIRST_RENEWAL_POLL_S = 0.005
 """Polling interval while the command's start waits for the first lease renewal."""
 
 
 def grace_period(grace: float | None, ttl: float) -> float:
-    """Return the seconds between SIGTERM and SIGKILL, and print a note if `--grace` is too long.
+    """Return the seconds between SIGTERM and SIGKILL: `--grace`, capped at half the lease's TTL.
 
-    The grace period uses the last part of the lease, so at least half the TTL is kept for renewals.
+    The grace period must end before the lease does, so the cap leaves time to renew the lease.
     """
     limit_s = ttl / 2
     if grace is None:
@@ -92,10 +92,10 @@ class SupervisedCommand:
             return status
 
     def _wait_for_renewal(self, sent_after: float) -> None:
-        """Wait for the first lease renewal after the lock was granted, or until the lock is lost.
+        """Wait for the first lease renewal after acquiring the lock, or until the lock is lost.
 
-        Without that renewal, the store may revoke the lock long before the lease expires. Up to a
-        third of the lease may also have elapsed while this process waited for the lock.
+        Until that renewal, the store may revoke the lock early. Also, up to a third of the TTL may
+        already have passed during the wait for the lock.
         """
         while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
             self._held.lost.wait(FIRST_RENEWAL_POLL_S)

@@ -196,7 +196,7 @@ def one_target(
 
 @contextmanager
 def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
-    """Yield the placeholder values from `--text` and `--number`; reject any that stay unused."""
+    """Yield the values given by `--text` and `--number`. Fail if the command never uses one."""
     found: dict[str, str | int | float] = {}
     for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
@@ -226,7 +226,7 @@ _UNSET = (
     "; KVRAFT_LOCK and KVRAFT_FENCE are set only inside the command that `kvraft lock` runs, so "
     "expand them there: sh -c '...'"
 )
-"""Hint for `--fence =`, which occurs if the lock's variables are expanded before they are set."""
+"""Hint shown if `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"` was expanded with both variables unset."""
 
 
 def fences_in(texts: list[str]) -> "list[Fence] | None":

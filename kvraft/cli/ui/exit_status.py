@@ -27,9 +27,12 @@ INTERRUPTED = 130
 
 
 def exit_status(run: Callable[[], Any]) -> int:
-    """Run a command, print its error, and return the exit status."""
+    """Run a command, print its error, and return the exit status.
+
+    Python's default Ctrl-C handler replaces the one that was installed during startup.
+    """
     if signal.getsignal(signal.SIGINT) not in (signal.SIG_IGN, signal.SIG_DFL, None):
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # undo the startup handler
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         result = run()
     except (KeyboardInterrupt, typer.Abort):
@@ -103,7 +106,7 @@ def printing_result(done: str) -> Iterator[None]:
 
 @contextmanager
 def asking(kv: "Client", question: str) -> Iterator[None]:
-    """If Ctrl-C interrupts a change, print a command that shows whether the change was applied."""
+    """If Ctrl-C interrupts a write, tell the user which command shows whether it was applied."""
     try:
         yield
     except KeyboardInterrupt as error:
@@ -132,7 +135,7 @@ def _print_no_more() -> None:
 
 def _status_of(error: Any) -> int | None:
     """Print an error and return its exit status, or return None for an unexpected error."""
-    if isinstance(error, OSError | UnicodeEncodeError):  # a file name may not be UTF-8
+    if isinstance(error, OSError | UnicodeEncodeError):  # file names can contain invalid UTF-8
         return _tell(f"error: {error}", 1)
     if hasattr(error, "format_message"):  # click and typer usage errors have this method
         return _tell(_usage(error), _usage_status(error))
@@ -140,7 +143,7 @@ def _status_of(error: Any) -> int | None:
         return None
     if error.outcome == "UNKNOWN":
         return _tell(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
-    if hasattr(error, "position"):  # a syntax error spans lines, with a caret under the position
+    if hasattr(error, "position"):  # a syntax error, whose message has several lines
         told = "\n".join(map(printable, str(error).split("\n")))
         typer.echo(f"kvraft: error: {told}", err=True)
         return 1
@@ -186,7 +189,7 @@ def _usage(error: Any) -> str:
     hint = f"see '{context.command_path} --help'"
     if type(error).__name__ == "NoSuchOption":
         name = error.option_name
-        if name[:2] != "--":  # the "option" may be a value, such as a negative number
+        if name[:2] != "--":  # not a long option; it may be a negative number
             hint = f"put -- before an argument that begins with -; {hint}"
         known = [word for each in context.command.params for word in each.opts]
         if meant := meaning(name, known):

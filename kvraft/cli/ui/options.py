@@ -274,10 +274,10 @@ class Commands(typer.Typer):
     def client_command(
         self, name: str, example: str, *, cls: type[Page] = Page, asks_each: bool = False
     ) -> _Decorator:
-        """Register a command that receives the shared options as its first parameter, `settings`.
+        """Register a command that receives the shared options in its first parameter, `settings`.
 
-        The command's own parameters replace shared ones of the same name. With `asks_each`, the
-        command queries every endpoint separately, so it also runs while all nodes are down.
+        If the command defines an option with the name of a shared option, its own definition wins.
+        Set `asks_each` if the command queries each endpoint itself, even when all nodes are down.
         """
         register = self.local_command(name, example, cls)
         return lambda run: register(_with_settings(run, asks_each=asks_each))
@@ -307,8 +307,9 @@ def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
                 run(settings, **given)
         except (Exception, KeyboardInterrupt) as error:
             settings.explain(error)
-            error.add_note(settings.cluster_options)  # printed in suggested follow-up commands
-            if isinstance(error, KeyboardInterrupt):  # typer would hide it behind its Abort error
+            # Attach the connection options, for error messages that suggest a command to run.
+            error.add_note(settings.cluster_options)
+            if isinstance(error, KeyboardInterrupt):  # typer would convert this into Abort
                 raise interrupted(error) from error
             raise
 

@@ -46,7 +46,7 @@ def advice(endpoints: str) -> str:
 
 
 def is_operated() -> bool:
-    """Return whether this machine has a node's configuration file, or remote endpoints are set."""
+    """Return whether a real cluster is configured, by a node config file or remote endpoints."""
     hosts = [
         each.rpartition(":")[0]
         for each in _BETWEEN.split(os.environ.get(ENDPOINTS_VARIABLE, ""))

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from kvraft.cli.ui.reachability import is_operated
 
 _TABLE = {
-    # Command names of other tools. The first kvraft equivalent that is valid here is suggested.
+    # Maps command names of other tools to kvraft commands, which are suggested in this order.
     "set write create add new put": ("put", "set", "grant", "save", "add"),
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
