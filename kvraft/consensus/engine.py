@@ -43,14 +43,14 @@ from kvraft.problems import Code, Problem
 from kvraft.storage.wal import WriteAheadLog
 
 # The PySyncObj library elects leaders, and commits and applies entries. The components around the
-# library correct its defects (see docs/pysyncobj.md). All components run on one thread, driven by
-# timer ticks, network events and completed fsyncs. No call blocks, except that the log may be
-# written directly to a fast disk. Any failure stops the node.
+# library correct its defects (see docs/pysyncobj.md). All components run on one thread, and any
+# failure stops the node. The only blocking call is the log's fsync, which is moved to another
+# thread unless the disk is fast.
 
 
 APPLY_PAUSE_S: Final = 0.001
-"""Delay before a follower applies committed entries. If the leader runs on the same machine, the
-delay lets the leader use the CPU first to respond to the client.
+"""Delay before a follower applies committed entries. When the leader and the follower share a
+machine, the delay leaves the CPU free for the leader's response to the client.
 """
 
 
@@ -72,7 +72,7 @@ class RaftEngine:
         flow: Flow | None = None,
         switches: Switches | None = None,
     ) -> None:
-        """`peers` names the other initial members, used until the log has a member list."""
+        """Create the engine. `peers` holds the names of the other initial members."""
         if name in peers or len(set(peers)) != len(peers):
             raise ValueError(f"member names must be unique, got {name}, {', '.join(peers)}")
         by_the_log = identity.addresses.join or identity.metadata.addresses
@@ -111,10 +111,10 @@ class RaftEngine:
 
     @entry_point
     def start(self) -> None:
-        """Load the newest snapshot, and apply the later entries that are known to be committed.
+        """Load the newest snapshot, and apply the committed log entries that follow it.
 
-        This call blocks, and runs before the node serves requests. If the node loaded only the
-        snapshot and then could not reach a leader, writes that it had already served would vanish.
+        This blocking call runs before the node serves requests. Applying the entries here ensures
+        that a restarted node does not serve older data than before, even if it is isolated.
         """
         shared, current = self._shared, self._shared.disk.current
         index, term = (current.index, current.term) if current is not None else (FIRST_INDEX, 0)
@@ -335,8 +335,8 @@ class RaftEngine:
         self._handshake.refused_by(peer, refusal)
         self._peer_set.on_dial_failed(peer, address)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
-        # A leader sends nothing to removed nodes. So if this node still hears from a leader, the
-        # report of its removal is outdated or comes from a copy of the cluster.
+        # Ignore a peer's claim that this node was removed while a leader still sends heartbeats.
+        # Leaders never contact removed nodes, so the claim is outdated or from a cloned cluster.
         if is_removed and not self._dispatcher.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
@@ -361,7 +361,7 @@ class RaftEngine:
 
     @entry_point
     def on_durable(self, sequence: int) -> None:
-        """Send the messages that waited for this fsync, and schedule a commit if possible."""
+        """Handle a finished fsync: send the messages that waited for it, and try to commit."""
         self._shared.journal.on_durable(sequence)
         self._writing = not self._shared.journal.durable
         self._links.release(sequence)
@@ -391,7 +391,7 @@ class RaftEngine:
             self._watch_membership(now)
         if now >= self._timers_at:
             self._timers_at = now + shared.timing.tick_ms / 2000
-            self._writing = False  # stop waiting for a slow log write before applying entries
+            self._writing = False  # resume applying entries even if the log write is still running
             self._watch_time(now)
         leader = self._leadership.current
         if self._rotation.pending:
@@ -496,8 +496,8 @@ class RaftEngine:
         for hello in (link.hello if link.is_reached else None, link.inbound_hello):
             if hello is None or not hello.cluster_id == cluster_id != 0:
                 continue
-            # If this node missed a change of the members' disk IDs, it may be running on an old
-            # copy of its data. Check whether it has committed entries that the cluster has not.
+            # A node that missed a disk ID change may have been started from an old copy of its data
+            # directory. Compare its committed log with the peer's to find out.
             is_equal = hello is link.hello and membership.counts(peer)
             if (is_equal and not membership.is_behind(hello)) or (
                 newer and history.is_old(hello, membership.disks.stored)
@@ -573,11 +573,6 @@ class RaftEngine:
         self._shared.disk.kick()
 
     def _after_messages(self) -> None:
-        """Do the latency-critical work after handling the messages of one socket read.
-
-        A leader commits, applies and responds. A follower writes its new entries to disk, and
-        applies entries later, in `on_durable`.
-        """
         shared = self._shared
         if self._leadership.current:
             if shared.syncobj.pressing:
@@ -622,8 +617,8 @@ class RaftEngine:
         if kind == "request_vote":
             self._elections.request_votes()
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
-            # PySyncObj's vote responses, append responses and forwarded commands are dropped.
-            # kvraft sends its own responses, and fails pending commands when it loses leadership.
+            # The three message types above are dropped on purpose, because kvraft implements these
+            # responses and command forwarding itself. Any other type is unexpected.
             self._shared.fatal(f"PySyncObj sent a message of the unknown type {kind}")
         return True
 
@@ -656,7 +651,7 @@ class RaftEngine:
         if new == LEADER:
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
-            # The leader checker of `kvraft chaos` parses the start of this line.
+            # Do not change the start of this log line: `kvraft chaos` parses it to track leaders.
             shared.runtime.event(f"leads term {shared.term}: {self._elections.reason}")
             for peer in shared.peers:
                 self._compare_history(peer)

@@ -1,7 +1,7 @@
-"""The interfaces of consensus: the node calls `Consensus`, and consensus calls `Application`.
+"""The interfaces between the consensus layer and the rest of the node.
 
-All calls run on one thread and never block. Consensus reaches the clock, random numbers and the
-network through `Runtime`, and the disk through `NodeDisk`. The simulator substitutes both.
+All calls run on one thread and never block. The consensus layer uses the clock, random numbers,
+network and disk only through `Runtime` and `NodeDisk`, so that the simulator can replace them.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -95,13 +95,15 @@ class ConsensusStatus:
 
 
 class Committed(NamedTuple):
-    """Identifies a committed log entry. All leaders from term `known_in` onward have the entry."""
+    """The index and term of a committed log entry, and the term in which the commit was seen."""
 
     log_index: int
     term: int
     """The term of the entry."""
     known_in: int
-    """The term in which the node learned that the entry is committed."""
+    """The term in which the node learned that the entry is committed. The leaders of that term and
+    of all later terms have the entry.
+    """
 
 
 class TermStart(NamedTuple):
@@ -110,15 +112,15 @@ class TermStart(NamedTuple):
     log_index: int
     term: int
     digest: int
-    """Checksum of the term's second entry, used to detect diverged logs; 0 if not known yet."""
+    """Checksum of the entry after this one, used to detect diverged logs; 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The handshake message in which both ends of a peer connection describe themselves.
+    """The handshake message that each node sends when a peer connection opens.
 
-    `cluster_id` is 0 until the bootstrap entry is applied. `origin` is the digest of the backup
-    that the cluster was restored from, or 0. `boot_id` is drawn randomly at each process start.
+    `cluster_id` is 0 until the cluster is bootstrapped. `origin` is the checksum of the backup that
+    the cluster was restored from, or 0. `boot_id` is a random ID chosen at each process start.
     """
 
     cluster_id: int
@@ -132,7 +134,7 @@ class Hello:
     endpoint: str
     """The address at which the sender serves clients; used for leader hints and the member list."""
     rejoining: bool = False
-    """Whether the sender has a new disk, and cannot vote until the cluster registers that disk."""
+    """Whether the sender has a new data directory, and must rejoin the cluster before voting."""
     members_index: int = 0
     """Log index of the last change to the members' disk IDs that the sender has applied."""
     memory_limit: int = 0
@@ -142,15 +144,15 @@ class Hello:
     term_starts: Sequence[TermStart] = ()
     """The first committed entry of each recent term, used to detect diverged logs."""
     members: Mapping[str, int] = field(default_factory=dict)
-    """Maps each member to the ID of its data directory (0 if none), as known to the sender. The
-    sender's own ID is included only once it may vote. Empty if the sender knows no members.
+    """The data directory ID of each member, as known to the sender; 0 if a member has none. A
+    sender that is not yet allowed to vote omits its own ID.
     """
     next_disk_id: int = 0
     """The ID that the sender's disk will have after the pending disk ID rotation; 0 if none."""
     cluster_name: str = ""
     """The name of the sender's cluster; empty if unknown."""
     is_configured: bool = False
-    """Whether the sender takes its member list from the log rather than from `--peers`."""
+    """Whether the sender's member list comes from the Raft log instead of the `--peers` flag."""
     is_learner: bool = False
     address: str = ""
     """The address at which other nodes reach this member; empty if unknown."""
@@ -160,7 +162,7 @@ class Hello:
     """Whether the sender can parse error codes in a refusal. Releases 0.1 to 0.3 cannot."""
 
     def is_disk(self, disk_id: int | None) -> bool:
-        """Return whether the sender's disk has this ID now, or will after an ID rotation."""
+        """Return whether `disk_id` is the sender's current disk ID or its pending new ID."""
         return bool(disk_id) and disk_id in (self.disk_id, self.next_disk_id)
 
 
@@ -191,8 +193,8 @@ class SnapshotSink(Protocol):
     def commit(self, done: Callable[[], None]) -> None:
         """Fsync the snapshot, make it the current snapshot, trim the log, then call `done`.
 
-        If a newer snapshot exists or is being installed, this one is discarded instead. `done` is
-        called in both cases, and can check `ConsensusStatus.snapshot_index` to tell them apart.
+        If a newer snapshot exists or is being installed, discard this snapshot and still call
+        `done`. `ConsensusStatus.snapshot_index` shows which snapshot was kept.
         """
 
     def abort(self) -> None:
@@ -223,7 +225,7 @@ class Listed(Protocol):
 
     @property
     def since(self) -> int:
-        """The applied index at the time when the member was added."""
+        """The state machine's applied log index at the time this member was added."""
 
 
 class Application(Protocol):
@@ -270,7 +272,7 @@ class EventSink(Protocol):
     """A destination for log lines."""
 
     def __call__(self, text: str, *, warning: bool = False) -> None:
-        """Log one line; `warning` means that an operator should investigate."""
+        """Write one log line. Set `warning` if an operator should investigate."""
 
 
 class Runtime(Protocol):
@@ -289,7 +291,7 @@ class Runtime(Protocol):
         """
 
     def flush(self) -> None:
-        """Send the queued messages now, because the caller is about to wait for the disk."""
+        """Send the queued messages immediately. Call this before blocking on the disk."""
 
     def dial_at(self, peer: str, address: str) -> None:
         """Keep a connection to the peer, and use this address for the next dial."""
@@ -332,7 +334,7 @@ class LinkListener(Protocol):
         """Called when the peer has accepted our connection; messages can now be sent to it."""
 
     def on_introduced(self, hello: Hello) -> None:
-        """Called with the handshake of the node at the `--join` address, which reveals its name."""
+        """Called when the node at the `--join` address has sent its name in a handshake."""
 
     def on_outbound_down(self, peer: str) -> None:
         """Called when our connection to the peer closes; messages in flight may be lost."""
@@ -363,7 +365,7 @@ class LinkListener(Protocol):
 
 
 class Consensus(LinkListener, Protocol):
-    """Consensus as the rest of the node uses it: proposals, read barriers, snapshots, members."""
+    """The interface through which the node proposes entries, reads, and manages members."""
 
     # -- called by the replica
     def propose(self, payload: bytes, done: ProposeDone) -> None:
@@ -395,15 +397,15 @@ class Consensus(LinkListener, Protocol):
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
-        """Inform consensus of the disk ID that the state machine has registered for each member.
+        """Pass the members' data directory IDs from the state machine to the consensus layer.
 
-        `name` is the cluster name, if all members have agreed on a name.
+        `name` is the cluster name, or empty if the members have not agreed on one.
         """
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
-        """Pass the state machine's member list to consensus. Call this before `set_members`.
+        """Pass the state machine's member list to the consensus layer, before `set_members`.
 
-        `is_recorded` is True if a membership change set the list, and False for the initial list.
+        `is_recorded` is False for the initial member list, and True after any membership change.
         """
 
     def addresses(self) -> Mapping[str, str]:
@@ -413,10 +415,10 @@ class Consensus(LinkListener, Protocol):
         """Return the latest handshake message of each known member, including this node."""
 
     def quorum_reachable(self) -> bool:
-        """Return False if requests must currently fail with NO_QUORUM.
+        """Return whether this node can currently serve requests that need a quorum.
 
-        A leader needs contact with a majority. A follower must have exchanged messages with the
-        leader in both directions within an election timeout, or it could not forward requests.
+        A leader must be in contact with a majority. A follower must have had two-way contact with
+        the leader within the last election timeout.
         """
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:

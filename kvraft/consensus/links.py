@@ -11,17 +11,17 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Problem
 
 # -- Connections
-# Each pair of nodes has two connections, and a node sends only on the one that it dialled.
-# Responses can be lost whenever either connection opens or closes. The node then increments a
-# counter, the link's *epoch*, and drops its pending requests and unsent messages for that peer.
+# Each pair of nodes has two connections, and each node sends only on the connection that it opened.
+# When either connection opens or closes, responses may be lost. The node therefore drops its
+# pending requests and unsent messages for that peer, and increments the link's epoch counter.
 #
-# Two processes can claim the same node name, for example if a data directory was copied. The
-# process that accepted this node's outbound connection is treated as the real peer. Messages from
-# any other process are buffered, and are handled only if this node later connects to that process.
+# If a data directory was copied, two processes can use the same node name. This node trusts only
+# the process that accepted its outbound connection. Messages from the other process are buffered,
+# and are handled only if an outbound connection reaches that process later.
 
 
 _WAITING_MESSAGES = 256
-"""Maximum number of messages buffered from a peer until our own connection to it is established."""
+"""Maximum number of messages buffered per peer while our outbound connection to it is not up."""
 
 
 @dataclass(slots=True)
@@ -34,20 +34,20 @@ class Link:
     changed_at: float = 0.0
     """Time at which a connection with the peer last opened or closed."""
     hello: Hello | None = None
-    """Latest handshake message of the process that last accepted our outbound connection."""
+    """The handshake that the peer sent on our most recent outbound connection."""
     address: str = ""
     """The address at which our last successful dial reached the peer."""
     inbound_hello: Hello | None = None
     """Handshake message of the process that last connected to this node under the peer's name."""
     seen: Hello | None = None
-    """The peer's latest handshake, even if it was refused for a wrong cluster or disk ID."""
+    """The peer's most recent handshake, whether this node accepted or refused it."""
     refusal: Problem | None = None
     """Why the peer refused our last dial, if it did."""
     waiting: deque[bytes] = field(default_factory=lambda: deque(maxlen=_WAITING_MESSAGES))
     rival: Hello | None = None
     """Handshake message of a second process that claims the peer's node name."""
     asked_at: float | None = None
-    """Send time of the unanswered ping that checks whether the connected peer is still running."""
+    """Time at which this node sent a liveness ping to the peer; None if no ping is pending."""
     answered_at: float = float("-inf")
     """Time at which the connected peer last responded to a ping."""
 
@@ -82,7 +82,6 @@ class Links:
     def __init__(
         self, shared: Shared, on_epoch: Callable[[str], None], disk_of: Callable[[str], int | None]
     ) -> None:
-        """`disk_of` returns the disk ID that is registered for a node name."""
         self._shared = shared
         self._disk_of = disk_of
         self._on_epoch = on_epoch
@@ -97,7 +96,7 @@ class Links:
         self._of.setdefault(peer, Link())
 
     def peek(self, name: str) -> Link:
-        """Return a node's connection state. Unknown nodes are not added to the tracked peers."""
+        """Return a node's connection state, without starting to track an unknown node."""
         return self._of.get(name) or Link()
 
     def seen(self) -> list[Hello]:
@@ -118,7 +117,7 @@ class Links:
         }
 
     def one_way(self, since: float) -> list[str]:
-        """Return the peers that this node reaches but that have not connected back for a while."""
+        """Return the peers that have had only an outbound connection since the given time."""
         return sorted(
             peer
             for peer, link in self._of.items()
@@ -153,7 +152,7 @@ class Links:
 
     # -- connections
     def outbound_up(self, peer: str, ack: Hello, address: str) -> list[bytes]:
-        """Record that the peer accepted our connection; return its messages buffered so far."""
+        """Mark the outbound connection as up, and return the peer's buffered messages."""
         link = self._of[peer]
         link.hello, link.address, link.outbound = self.up_to_date(ack), address, True
         waiting = list(link.waiting) if link.is_reached else []
@@ -187,9 +186,9 @@ class Links:
         self._shared.runtime.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
-        """Return whether a peer's message may be handled now, and buffer the message if not.
+        """Return whether an incoming message can be handled now; otherwise buffer it.
 
-        Messages are handled only from the process that has accepted our outbound connection.
+        A message must wait until this node has an outbound connection to the process that sent it.
         """
         link = self._of[peer]
         if link.is_reached or not self._shared.switches.one_process:
@@ -217,7 +216,7 @@ class Links:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
-        """Return a peer's handshake, updated if the peer's disk ID has since changed."""
+        """Return the handshake with its disk IDs replaced by the peer's latest known IDs."""
         before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
             # The peer may have announced a new disk ID after it sent this handshake.

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 @dataclass_transform(frozen_default=True)
 def _message(cls: type[T]) -> type[T]:
-    """Make a dataclass that only the type checker treats as frozen, as freezing is slow."""
+    """Declare a message dataclass. Only the type checker enforces immutability, for speed."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
 
@@ -101,7 +101,10 @@ class HigherTerm(Message):
 
 @_message
 class Heartbeat(Message):
-    """A leader's heartbeat. `heard` identifies the last heartbeat ack that the leader received."""
+    """A leader's heartbeat.
+
+    `heard` is the number of the last heartbeat for which the leader received this follower's ack.
+    """
 
     number: int
     heard: int

@@ -12,8 +12,8 @@ Position = TypeVar("Position", int, float)
 class Configuration:
     """The names of a cluster's voters and learners.
 
-    A voter stays in the configuration while it rejoins with a new disk, so the quorum size does not
-    shrink. Its responses, however, do not count toward the quorum until it has rejoined.
+    A voter that has lost its disk remains a voter, so the quorum size does not shrink. Its votes
+    and acks are ignored until it has rejoined the cluster.
     """
 
     voters: frozenset[str]

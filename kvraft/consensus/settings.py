@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Timeouts and intervals of consensus, in milliseconds.
+    """Timeouts and intervals of the consensus layer, in milliseconds.
 
-    The defaults suit a LAN: without a leader, a request gets a response within 1.1 s.
+    The defaults are tuned for a LAN. Even if there is no leader, a client gets a response in 1.1 s.
     """
 
     heartbeat_ms: int = 100
@@ -43,22 +43,22 @@ class Timing:
     redial_ms: int = 50
     """Delay between attempts to connect to a peer. Up to 50 % of random jitter is added."""
     tell_commit_ms: int = 5
-    """Time that the leader waits for an append to carry a new commit index, before it sends the
-    index in a separate message. The wait can double under load. The value is longer than the gap
-    between one client's consecutive writes, but too short for watchers to notice.
+    """Time after which the leader sends a new commit index in a separate message, if no append has
+    carried it. Under load, the delay can double. The default is long enough for a busy client's
+    next write to arrive, and too short for watchers to notice.
     """
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
-    """Time without a leader after which a newly bootstrapped node reconnects to its peers."""
+    """A newly bootstrapped node reconnects to its peers if it finds no leader for this long."""
     rotation_ms: int = 10_000
-    """Time limit for replacing all members' disk IDs, which normally takes milliseconds. During the
-    replacement, a node refuses newly started peers with old IDs, because they may be copies. The
-    limit ensures that a node that cannot reach the leader does not refuse them forever.
+    """Timeout for a disk ID rotation, which normally takes milliseconds. During a rotation, a node
+    refuses newly started peers that have an old disk ID, because they may run on copied disks. The
+    timeout ends these refusals if the node cannot reach the leader.
     """
     lagging_follower_ms: int = 30_000
-    """Time for which the log is retained for a lagging follower that makes no progress. It is long
-    enough for a burst of writes, a broken connection or a restart.
+    """How long the leader retains its log for a lagging follower that makes no progress. The
+    default allows for a burst of writes, a broken connection or a restart of the follower.
     """
     keep_commit_ms: int = 50
     """Minimum interval between writes of the commit index file."""
@@ -75,8 +75,8 @@ class Timing:
     After a network outage, reconnecting is faster than waiting for TCP to retransmit.
     """
     resend_ms: int = 50
-    """Minimum TCP retransmission timeout, instead of the default 200 ms (Linux 6.15 or newer). This
-    halves the leader changes at 25 % packet loss. It must exceed TCP's 40 ms ack delay.
+    """Minimum TCP retransmission timeout; needs Linux 6.15. It must exceed TCP's 40 ms ack delay.
+    At 25 % packet loss, 50 ms causes half as many leader changes as Linux's default of 200 ms.
     """
     keepalive_ms: int = 1_000
     """Idle time before the first TCP keepalive, and the interval between keepalives. A node only
@@ -109,7 +109,7 @@ class Flow:
     overflow the connection is closed, so that no control message is lost unnoticed.
     """
     handshakes: int = 64
-    """Maximum number of inbound connections in their handshake. Above it, the oldest is closed."""
+    """Maximum number of pending inbound handshakes. If more arrive, the oldest is dropped."""
     append_bytes: int = 4 << 20
     """Maximum size of an append message. Every single log entry must fit into this size."""
     window_appends: int = 64
@@ -152,7 +152,7 @@ class Switches:
     leader_counts_own_disk: bool = True
     """If disabled, the leader counts its own copy of an entry toward the quorum before fsync."""
     distrust_stored_commit: bool = True
-    """If disabled, a restarted node treats every entry in its log as committed."""
+    """If disabled, a restarted node assumes that all entries in its log are committed."""
     single_callback: bool = True
     """If disabled, the pending proposals of a leader that steps down wait forever."""
     probe: bool = True
@@ -162,7 +162,7 @@ class Switches:
     prevote: bool = True
     """If disabled, a node starts an election without first winning a pre-vote."""
     stickiness: bool = True
-    """If disabled, a node votes for a candidate even while its current leader is alive."""
+    """If disabled, a node grants votes even while it still hears from the current leader."""
     higher_term_notice: bool = True
     """If disabled, a node does not tell the current term to peers that are in an older term."""
     check_quorum: bool = True
@@ -172,15 +172,15 @@ class Switches:
     barrier_fresh_round: bool = True
     """If disabled, the leader confirms a read with heartbeats sent before the read arrived."""
     send_time_contact: bool = True
-    """If disabled, the leader mistakes a delayed heartbeat response for recent contact."""
+    """If disabled, the leader dates a heartbeat ack by its arrival instead of the send time."""
     link_epochs: bool = True
     """If disabled, requests to a peer stay pending after a connection with that peer is lost."""
     ask_again: bool = True
     """If disabled, a node never retries a request to which a peer has not responded."""
     rejoin_silence: bool = True
-    """If disabled, a node with a new disk votes and acknowledges before it has rejoined."""
+    """If disabled, a node that lost its disk sends votes and acks before it has rejoined."""
     rejoin_burned_vote: bool = True
-    """If disabled, a node that has rejoined with a new disk may vote again in the same term."""
+    """If disabled, a node that lost its disk and rejoined can vote twice in the same term."""
     disk_identity: bool = True
     """If disabled, a peer counts toward a quorum even if it runs on an unregistered disk."""
     fast_failover: bool = True
@@ -202,11 +202,11 @@ class Switches:
     know_successors: bool = True
     """If disabled, a peer's old disk ID is still accepted after the peer announced a new one."""
     compare_newer: bool = True
-    """If disabled, a node skips the log divergence check for peers that know newer disk IDs."""
+    """If disabled, a node does not compare logs with a peer that has a newer member table."""
     compare_leader: bool = True
-    """If disabled, a node follows a leader with an unknown disk ID without comparing logs."""
+    """If disabled, a node accepts a leader whose disk ID is unknown without comparing logs."""
     distrust_process: bool = True
-    """If disabled, a follower that lost entries is banned by disk ID instead of by process."""
+    """If disabled, a follower that lost entries stays banned even after it has restarted."""
     members_on_append: bool = True
     """If disabled, a configuration takes effect when it is applied, not when it is appended."""
     vote_for_newcomers: bool = True

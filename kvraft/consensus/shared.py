@@ -64,7 +64,7 @@ class Shared:
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether an fsync is stalled. If so, the node neither campaigns nor sends as leader."""
+    """Whether an fsync is hanging. If so, the node stops campaigning and sending heartbeats."""
     last_heartbeat: int = 0
     last_append: int = 0
     """Sequence number of the last append message sent. It is not reset in a new term."""

@@ -40,7 +40,7 @@ class AddressMonitor:
     """Monitors the addresses of a node's client listeners."""
 
     def __init__(self, listeners: Iterable[Address], moved: Callable[[], None]) -> None:
-        """`moved` is called when a host name resolves to a new address of this machine."""
+        """Monitor `listeners`, and call `moved` if one resolves to a new local IP address."""
         self._served = {each: _resolve(each) for each in listeners}
         self._moved = moved
         self._trouble: tuple[Problem, ...] = ()

@@ -32,12 +32,12 @@ logger = logging.getLogger("kvraft")
 SLOW_FSYNC_MS = 200.0
 """An fsync that takes at least this long is logged, because it delays all writes."""
 GOES_ON = "KVRAFT_GOES_ON"
-"""Environment variable that a node sets when it restarts itself, so that it ignores --restore."""
+"""A node sets this environment variable when it restarts itself, to skip a second --restore."""
 SETTLED_S = 60.0
 """Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
 FREEZE_GROWTH = 1.25
 FREEZE_KEYS = 10_000
-"""The node calls `gc.freeze` again when the key count has grown by 25 % plus this many keys."""
+"""`gc.freeze` is repeated once the store has 25 % more keys, plus this many, than last time."""
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A clock that keeps running while the machine is suspended, unlike `time.monotonic` on Linux.
@@ -71,7 +71,6 @@ class Driver:
         leave: Callable[[], None],
         memory_limit: int,
     ) -> None:
-        """`build_replica` creates the replica for this driver. `leave` shuts the node down."""
         self.now = partial(time.clock_gettime, _CLOCK)
         self.random = random.random
         self.event = log_event
@@ -186,11 +185,10 @@ class Driver:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
     def _freeze_state(self) -> None:
-        """Exclude the stored data from full garbage collections, which would scan it in vain.
+        """Call `gc.freeze`, so that full garbage collections skip the stored keys and values.
 
-        With 1,000,000 keys, `gc.freeze` cut a collection from 33 ms to 6 ms. Frozen objects that
-        later become cyclic garbage are never freed, so the freeze is repeated only when the store
-        has grown.
+        With 1,000,000 keys, this cut a collection from 33 ms to 6 ms. The call is repeated only
+        when the store has grown, because reference cycles among frozen objects are never freed.
         """
         machine = self.replica.machine
         grown = machine.key_count > self._frozen_keys * FREEZE_GROWTH + FREEZE_KEYS

@@ -97,8 +97,8 @@ def _is_about_this_node(record: logging.LogRecord) -> bool:
 
 
 def ends_the_node(error: BaseException | None) -> bool:
-    """Return whether an exception must stop the node. That is the case if its traceback passes
-    through the consensus, storage or state machine code, unless it is an OSError.
+    """Return whether an exception is fatal for the node. Any exception other than OSError is fatal
+    if its traceback includes consensus, storage or state machine code.
     """
     if not isinstance(error, Exception) or isinstance(error, OSError):
         return False
@@ -123,8 +123,9 @@ class LogHandler(logging.StreamHandler[TextIO]):
         self._dropped = 0
         number = stream.fileno()
         if not Path(f"/dev/fd/{number}").is_file():
-            # A write to a nearly full terminal or pipe blocks even if `select` reports it writable.
-            # Setting O_NONBLOCK would affect other processes that share the stream, so reopen it.
+            # Reopen the stream in non-blocking mode. Setting O_NONBLOCK on the inherited descriptor
+            # would affect other processes. Checking with `select` is not enough, because a write to
+            # a nearly full pipe or terminal can still block.
             with suppress(OSError):  # sockets and other users' terminals cannot be reopened
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)

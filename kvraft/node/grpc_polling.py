@@ -5,8 +5,8 @@ from importlib.metadata import version
 from typing import Final
 
 _EVENT_ENGINE_MINORS: Final = range(80, 86)
-"""The gRPC 1.x versions that use the slower EventEngine poller by default (grpc/grpc#41432) and can
-disable it. Later, untested versions may have removed that option (grpc/grpc#42150).
+"""The gRPC 1.x versions in which kvraft disables the slow EventEngine poller (grpc/grpc#41432).
+Later versions are untested, and may no longer allow disabling it (grpc/grpc#42150).
 """
 _FAST_MINORS: Final = range(84, 86)
 """The fastest gRPC 1.x versions: they can disable EventEngine and accept calls concurrently."""
@@ -18,9 +18,9 @@ _WITHOUT_EVENT_ENGINE: Final = ",".join(
 def choose_polling(grpc_version: str | None = None) -> None:
     """Disable gRPC's EventEngine, the default since 1.80, unless GRPC_EXPERIMENTS is set.
 
-    EventEngine doubles the thread switches of an echo call, from 7 to 14 (measured with 1.85.1).
-    Only servers should disable it: a client without EventEngine reconnects only while a call is
-    waiting or every five seconds, and in one chaos run took 14 seconds to find a restarted node.
+    EventEngine doubles the thread switches per call, from 7 to 14 (measured with gRPC 1.85.1). Call
+    this only in servers. Without EventEngine, an idle client tries to reconnect only every five
+    seconds; in one test, it took 14 seconds to find a restarted node.
     """
     if _is_among(_EVENT_ENGINE_MINORS, grpc_version or version("grpcio")):
         os.environ.setdefault("GRPC_EXPERIMENTS", _WITHOUT_EVENT_ENGINE)

@@ -173,7 +173,7 @@ class InMemoryEnvironment:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._mark = (0.0, time.monotonic())
-        """The store's clock and the machine's monotonic clock, both read at the last timer tick."""
+        """The pair (store time, `time.monotonic()`) as of the last timer tick."""
         self._awake = self._stopped = False
         self._replica = replica
         self._work = LoopIteration(replica, log, self.now, housekeep=lambda: None)
@@ -243,7 +243,7 @@ class MemoryNode(Replica):
         self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
-        # Propose an empty entry last, because a version upgrade takes effect one entry later.
+        # The version upgrade takes effect only with the next entry, so add an empty entry after it.
         for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):
             log.propose(encode_entry(Entry(None, commands)), lambda _: None)
         log.tick()
@@ -255,7 +255,7 @@ class MemoryNode(Replica):
         return InProcessCall(self.services, path, answer, **more)
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Apply a command, but reject membership changes. Drop the response if a test asked to."""
+        """Submit a command. Membership changes are rejected, since there is only one node."""
         if isinstance(command, Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))

@@ -17,9 +17,9 @@ LIMITS = {
     resource.RLIMIT_DATA: "VmData:",
     resource.RLIMIT_AS: "VmSize:",
 }
-"""The resource limits that restrict memory, each with the /proc/self/status field that shows its
-usage. Linux does not enforce RLIMIT_RSS (`ulimit -m`), but operators use it to divide a machine
-among nodes. RLIMIT_DATA and RLIMIT_AS limit address space; an idle node reserves 750 MiB of it.
+"""Maps each memory rlimit to the /proc/self/status field that shows its usage. RLIMIT_RSS (`ulimit
+-m`) is included although Linux does not enforce it, because operators use it to set a node's memory
+budget. The other two limit address space, of which an idle node reserves 750 MiB.
 """
 _NAMES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
 """The files that hold a cgroup's memory limit, for cgroup v2 and v1. `memory.high` counts as a
@@ -32,9 +32,9 @@ POLL_S = 0.02
 """Interval between memory checks during loading. Usage grows by a few MiB in that time."""
 
 MMAP_BYTES = 512 << 10
-"""Allocations of at least this size use mmap, so freeing them returns memory to the OS. With
-glibc's default dynamic threshold, large log entries wasted about 10 % of the memory. The value must
-exceed asyncio's 256 KiB read buffer, or each network read costs three more system calls.
+"""Minimum size of the allocations for which malloc uses mmap, and so returns memory to the OS when
+they are freed. With glibc's default, large log entries wasted about 10 % of the memory. Keep the
+value above asyncio's 256 KiB read buffer, or each network read costs three more system calls.
 """
 TRIM_BYTES = 4 << 20
 """The allocator shrinks the heap only when this much memory is free at its end."""
@@ -75,7 +75,6 @@ def allowed_bytes(root: Path = Path("/")) -> int:
 
 
 def _reserved(counted: str) -> int:
-    """Return the address space that counts towards a limit but is not resident in memory."""
     if not counted:
         return 0
     status = Path("/proc/self/status")
@@ -95,8 +94,8 @@ def resident_bytes() -> int:
 class MemoryWatchdog:
     """Exits with a clear message if the node is about to run out of memory while loading data.
 
-    The store may have grown on larger machines, or the memory limit may have been lowered. The
-    kernel would then kill the node at every start, without any message in the node's log.
+    Without this check, a node whose data no longer fits into its memory limit would be killed by
+    the kernel at every start, with no explanation in the node's log.
     """
 
     def __init__(self, end: Callable[[str], None]) -> None:

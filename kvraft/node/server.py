@@ -79,8 +79,8 @@ CUT_OFF_MS = 4_000
 OPEN_FILES = 1 << 16
 """The limit on open files that the node requests. Each client connection uses one file."""
 OWN_FILES = 128
-"""File descriptors that client connections may not use. Half are reserved for incoming peer
-handshakes, and the rest for the Raft log, snapshots, peer connections and gRPC.
+"""Number of file descriptors reserved for the node's own use. Half are for incoming peer
+handshakes, and half for the Raft log, snapshots, peer connections and gRPC.
 """
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
@@ -110,7 +110,7 @@ class Server:
         read_again: Callable[[], object],
         on_loaded: Callable[[], None],
     ) -> None:
-        """`read_again` rereads the settings; `on_loaded` is called once the data is in memory."""
+        """`read_again` must reload the settings. `on_loaded` is called when the data is loaded."""
         self._settings = ConfigMonitor(read_again)
         self._on_loaded = on_loaded
         self._config = config
@@ -407,7 +407,7 @@ def require_free(address: Address, use: str = "clients") -> int:
 
 
 def is_loopback_by_name(host: str, address: str) -> bool:
-    """Return whether a host name resolves to a loopback address, as it does on a default Debian."""
+    """Return whether a host name other than "localhost" resolves to a loopback address."""
     return host not in ("localhost", address) and ip_address(address).is_loopback
 
 
@@ -443,7 +443,7 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     )
     with suppress(OSError):
         owner = data_dir.stat().st_uid
-        if owner not in (0, user):  # changing the owner could lock out a service account
+        if owner not in (0, user):  # the owner may be a service account that still needs access
             return f"{advice}; or run the node as user {owner}, who owns it now"
     return advice
 
@@ -454,19 +454,19 @@ def _are_related(one: Path, other: Path) -> bool:
 
 
 def allow_open_files() -> None:
-    """Raise the soft limit on open files: clients could use up the default of 1,024."""
+    """Raise the soft limit on open files, because clients could exhaust the default of 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # the operating system may have a lower limit
+        with suppress(OSError, ValueError):  # the operating system may not allow a limit this high
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def connections_allowed(listeners: int) -> int:
-    """Return the connection limit per listener that leaves enough file descriptors for the node.
+    """Return the maximum number of client connections for each listener.
 
-    The reserve matters because a node stops if it cannot open a snapshot file. The limit is divided
-    among the listeners because gRPC enforces it for each listener separately.
+    Some file descriptors are kept in reserve, because the node stops if it cannot open a snapshot
+    file. The rest are split evenly, because gRPC enforces the limit per listener.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = OPEN_FILES if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES)
@@ -512,7 +512,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     quiet_about_clients()
     allow_open_files()
     return_what_is_free()
-    # Ignore --restore when the node has restarted itself, because the data is already restored.
+    # If the node has restarted itself, the backup is already restored, so ignore --restore.
     if os.environ.pop(GOES_ON, None):
         config = replace(config, restore=None)
     watchdog = MemoryWatchdog(_does_not_fit)

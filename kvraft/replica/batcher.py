@@ -31,10 +31,10 @@ OVERHEAD_BYTES = 64
 
 # -- Admission control, based on the expected wait
 #
-# Commands that wait in the queue for seconds time out anyway, so processing them wastes work. The
-# leader therefore rejects a new command if the queue would take longer than `queue_wait_ms` to
-# drain at the recent rate (Little's law). Short bursts are exempt: if the queue was empty recently,
-# up to `queue_burst` commands may wait (Nichols and Jacobson 2012, "Controlling Queue Delay").
+# A command that waits for seconds will time out anyway. The leader therefore rejects new commands
+# if the expected wait, at the queue's recent drain rate, exceeds `queue_wait_ms` (Little's law). To
+# absorb short bursts, a queue that was recently empty accepts up to `queue_burst` commands
+# regardless of the wait (Nichols and Jacobson 2012, "Controlling Queue Delay").
 
 
 PACE_DECAY = 0.875
@@ -42,14 +42,16 @@ PACE_DECAY = 0.875
 
 
 def goes_first(command: Command, machine: StateMachine) -> bool:
-    """Return whether a command may skip the queue. A keepalive must not overtake its grant."""
+    """Return whether a command may skip the queue. A keepalive for an unknown lease must not,
+    because the command that creates the lease may still be queued.
+    """
     return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
 
 
 def will_queue(command: Command, machine: StateMachine) -> bool:
     """Return whether a command is a lock request that will have to wait for its lock anyway.
 
-    The leader can delay such a request, and batch it with the command that releases the lock.
+    The leader can delay such a request at no cost, and batch it with the lock's release.
     """
     return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
 
@@ -61,13 +63,13 @@ class Congestion:
         self._limits = limits
         self._wait_s = limits.queue_wait_ms / 1000
         self.command_s = limits.command_ms / 1000
-        """Estimated delay in seconds that each queued command adds for later commands."""
+        """Estimated time in seconds that the leader needs per queued command."""
         self._count = float(limits.batch_commands)
         self._spent_s = self._count * self.command_s
         self.at = -inf
         """Time at which the last entry was proposed."""
         self.behind = 0
-        """Number of commands in the last proposed entry, or 0 if that entry emptied the queue."""
+        """Number of commands in the last proposed entry; 0 if the queue was empty afterwards."""
         self._backlog_since = inf
         """Time at which the current backlog started; infinite if the queue has been emptied."""
         self.room = 0
@@ -75,9 +77,9 @@ class Congestion:
         self._update_room()
 
     def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
-        """Update the queue's drain rate after proposing `batch`. `more` is True if commands remain.
+        """Update the estimate of the queue's drain rate after `batch` was proposed.
 
-        While there is no backlog, the caller may skip this method and only set `self.at` to `now`.
+        `more` says whether commands are still queued. Without a backlog, setting `at` is enough.
         """
         if self.behind:  # cap each sample, so that a single stall does not distort the drain rate
             self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
@@ -157,8 +159,8 @@ class Batcher:
     ) -> None:
         """Create an empty command queue.
 
-        `costs` creates the estimator of apply time that limits the size of a batch. `may_gather`
-        returns whether a queued command may still be delayed to form a larger batch.
+        `costs` creates an estimator for the time that a batch takes to apply. `may_gather` returns
+        whether a command can be delayed in order to form a larger batch.
         """
         self._consensus = consensus
         self._limits = limits
@@ -171,7 +173,7 @@ class Batcher:
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
         self.overloaded: Denied | None = None
-        """The last overload error. It is reset to None at the next proposal or timer tick."""
+        """The error for the last command rejected as OVERLOAD; cleared at each proposal or tick."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self._queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
@@ -183,11 +185,10 @@ class Batcher:
         self.commands = 0
 
     def start_term(self, nonce: int) -> None:
-        """Add a random number to the first log entry that this leader proposes.
+        """Make this leader's first log entry unique, by adding a random number to it.
 
-        Nodes detect diverged logs by comparing checksums of that entry, so it must be unique. The
-        number is encoded as a keepalive for a nonexistent lock request, because every version of
-        kvraft ignores such a keepalive.
+        Nodes compare checksums of that entry to detect diverged logs. For compatibility, the number
+        is encoded as a keepalive for a nonexistent lock request, which all versions ignore.
         """
         encoded, command = encode_known(Attach((nonce,)))
         self._nonce = _Waiting(command, encoded, inf, lambda _: None)
@@ -203,8 +204,8 @@ class Batcher:
     ) -> None:
         """Queue a command, or reject it at once if it would wait too long.
 
-        If `first` is set, the command goes ahead of all normal commands. If `gather_from` is set,
-        the command may wait up to `gather_ms` after that time, so that it joins a larger batch.
+        `first` puts the command ahead of all normal commands. `gather_from` allows the command to
+        be delayed for batching, until `gather_ms` after the given time.
         """
         ahead, congestion = len(self._first) + len(self._queue), self._congestion
         if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
@@ -241,7 +242,8 @@ class Batcher:
             batch = self._take(now)
             self.overloaded = None
             is_left = bool(self._first or self._queue)
-            self._may_gather = not is_left  # do not delay commands that did not fit into this entry
+            # Commands that did not fit into this entry are proposed without a batching delay.
+            self._may_gather = not is_left
             if batch:
                 congestion = self._congestion
                 if is_left or congestion.behind:
@@ -252,8 +254,8 @@ class Batcher:
     def _may_propose(self) -> bool:
         """Return whether the limit on uncommitted log entries allows another proposal.
 
-        The limit is raised by one if the last entry has only one command, which indicates light
-        load. A lock release then does not have to wait for another client's request to commit.
+        Under light load (the last entry has only one command), one extra entry is allowed. This
+        saves a lock release from waiting for another client's request to commit.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
         return len(flights) < most or (len(flights) == most and len(flights[-1].batch) <= 1)
@@ -265,7 +267,7 @@ class Batcher:
         return self._may_gather and 0 < count < self._limits.batch_commands
 
     def tick(self, now: float, stamp_ms: int) -> None:
-        """Propose an empty entry to advance cluster time, unless an entry is already in flight."""
+        """Propose an empty entry to advance the cluster's clock, unless an entry is in flight."""
         if not self._in_flight:
             self._propose(stamp_ms, [], now)
 
@@ -295,7 +297,7 @@ class Batcher:
         self.overloaded = None
 
     def refuse_queued(self, denied: Denied) -> None:
-        """Fail all commands that have not been proposed yet. The error must say NOT_APPLIED."""
+        """Fail all unproposed commands with `denied`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self._queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
@@ -352,7 +354,7 @@ class Batcher:
             if nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
                 self._nonce = nonce
             if self._first or self._queue:  # more commands are queued, and may be ready to propose
-                if self._may_gather:  # stop delaying the batch if a requested lock has become free
+                if self._may_gather:  # stop delaying lock requests once their lock is free
                     self._may_gather = all(
                         self._may_still_gather(each.command) for each in self._queue
                     )

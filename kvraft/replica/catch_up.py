@@ -14,20 +14,20 @@ from kvraft.replica.traits import takes_space
 
 
 MEMORY_SHARE = 3
-"""Log retained for lagging followers is limited to 1/3 of memory, because a restart loads it."""
+"""The log kept for lagging followers is limited to 1/3 of memory, as it is loaded on restart."""
 LOG_BYTES = 1 << 30
-"""The leader keeps up to this much log for a lagging follower, or twice the state size if that is
-larger. The log must hold all writes that arrive during a slow snapshot transfer.
+"""Maximum bytes of log kept for a lagging follower, or twice the state size if that is larger. The
+limit is high so that the log can hold all writes that arrive during a slow snapshot transfer.
 """
 
 
 def log_room(
     limits: ReplicaLimits, state_bytes: int, memory_limit: int, free_disk_bytes: int | None
 ) -> int:
-    """Return the bytes of log to retain for a lagging follower. `memory_limit` is 0 if unknown.
+    """Return how many bytes of log may be retained for a lagging follower.
 
-    Return 0 if the disk might not have room for the next snapshot plus further log growth. A full
-    disk would stop all writes.
+    The result is 0 if disk space is low, because a full disk would stop all writes. Pass 0 as
+    `memory_limit` if the limit is unknown.
     """
     needed = 2 * (limits.free_disk_bytes + state_bytes)
     if free_disk_bytes is not None and free_disk_bytes < needed:
@@ -38,25 +38,27 @@ def log_room(
 
 # -- Throttling writes
 #
-# A throttled write is proposed at once, and a token bucket delays only its response. Keepalives,
-# releases and deletes therefore never queue behind a throttled write. Clients that keep sending
-# without waiting for responses are eventually rejected with OVERLOAD.
+# The throttle is a token bucket that delays the response to a write, not the write itself. So
+# keepalives, lock releases and deletes never queue behind throttled writes. A client that keeps
+# sending without waiting for responses eventually gets OVERLOAD errors.
 
 
 WRITERS_SHARE = 3
-"""While throttled, writes may use 1/3 of a lagging follower's replication bandwidth."""
+"""The throttle limits writes to 1/3 of the rate at which a lagging follower receives data."""
 SLOWED_PERIODS = 9
-"""Seconds of throttling after which writes run freely for one second, to measure the demand."""
+"""After this many seconds, throttling pauses for one second to measure the unthrottled rate."""
 BURST_S = 0.1
-"""Burst size of the write throttle, in seconds. It compensates for the timer's coarse ticks."""
+"""The write throttle allows bursts of this many seconds, because its timer is imprecise."""
 HELD_CALLS, HELD_BYTES = 2_048, 8 << 20
-"""Maximum count and total size of the throttled writes that are waiting for their response. The
-values are half of a pipeline stream's limits, so that the stream still has room for keepalives.
+"""Maximum number and total size of the writes whose responses the throttle is delaying. Both are
+half of what one client stream may have in flight, so that the client can still send keepalives.
 """
 
 
 def is_slowed(command: Command) -> bool:
-    """Return whether a command may be throttled. A delay would use up a new lease's TTL."""
+    """Return whether the response to a command may be delayed by the write throttle. Lease grants
+    are exempt, because the delay would use up part of the new lease's TTL.
+    """
     return takes_space(command) and not isinstance(command, LeaseGrant)
 
 
@@ -69,7 +71,7 @@ class _Delayed(Caller[Answer | Denied]):
 
 
 class Throttle:
-    """Throttles writes so that a lagging follower can catch up, by at most half of their rate."""
+    """Slows down writes, by at most 50 %, so that a lagging follower can catch up."""
 
     def __init__(
         self, consensus: Consensus, limits: ReplicaLimits, now: Callable[[], float]
@@ -78,15 +80,15 @@ class Throttle:
         self._limits = limits
         self._now = now
         self.lacking: Mapping[str, int] = {}
-        """The lag of each lagging follower, in bytes. While any follower lags, each write must pass
-        through the throttle.
+        """The lag of each lagging follower, in bytes. Writes bypass the throttle if this is
+        empty.
         """
         self._adjusted_at = -inf
         self._written = 0  # bytes written since the throttle was last adjusted
-        self._demand = 0.0  # write rate in bytes per second, measured while not throttling
+        self._demand = 0.0  # the last unthrottled write rate, in bytes per second
         self._rate: float | None = None  # allowed bytes per second; None if unthrottled
         self._slowed_periods = 0
-        self._paid_at = -inf  # time at which the token bucket will allow the next write
+        self._paid_at = -inf  # earliest time at which the throttle allows the next write
         self.deadlines: Deadlines[_Delayed] = Deadlines()
         self.slowed = 0
         """Number of responses that have been delayed."""
@@ -115,16 +117,16 @@ class Throttle:
             self._release()
 
     def _rate_for(self, intake: float) -> float:
-        """Return the allowed write rate, given that a lagging follower receives `intake` bytes per
-        second. The rate is unlimited if throttling would not let the follower catch up.
+        """Return the write rate limit for a lagging follower that receives `intake` bytes per
+        second. Return infinity if even throttled writes would outpace the follower.
         """
         rate = max(self._demand / 2, intake / WRITERS_SHARE)
         return rate if rate < intake else inf
 
     def admit(self, size: int, deadline: float, done: Done) -> Done | None:
-        """Throttle a write by wrapping `done` in a callback that delays the response.
+        """Throttle a write: return a wrapper for `done` that delays the response.
 
-        If too many writes are already delayed, fail the write with OVERLOAD and return None.
+        If too many responses are already delayed, reject the write with OVERLOAD and return None.
         """
         if self._rate is None:
             self._written += size
@@ -139,10 +141,10 @@ class Throttle:
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
-        # Cap the tokens that one write takes, so that a large write causes no rejections.
+        # Cap the cost of a single write, so that one large write does not get later ones rejected.
         cost_s = min(size / self._rate, wait_s / 2)
         self._paid_at = paid_at + cost_s
-        due = min(paid_at, (now + deadline) / 2)  # respond well before the client's deadline
+        due = min(paid_at, (now + deadline) / 2)  # delay by at most half the remaining timeout
 
         def answer(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Denied) or self._rate is None or self._now() >= due:

@@ -25,8 +25,8 @@ from kvraft.core.results import (
 
 # -- Top-k counting in bounded memory (the Space-Saving algorithm of Metwally et al.)
 #
-# When the table is full, a new item replaces the item with the lowest count and inherits that
-# count. A count can therefore be too high but never too low. Each row records its maximum error.
+# The table has a fixed size. When it is full, a new item replaces the item with the lowest count,
+# and starts from that count. Counts can thus only be too high; each row records by how much.
 
 
 R = TypeVar("R", bound="KeyRow | LockRow")
@@ -40,7 +40,7 @@ class SpaceSaving(Generic[R]):
         self._new = new
         self._rows: dict[bytes, R] = {}
         self._heap: list[tuple[int, bytes]] = []
-        """A min-heap of the tracked items by weight. Its weights are updated lazily."""
+        """A min-heap of (weight, key) for finding the item to evict. Weights may be outdated."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -52,7 +52,7 @@ class SpaceSaving(Generic[R]):
         return self._rows.get(key)
 
     def add(self, key: bytes, weight: int) -> R | None:
-        """Add `weight` to an item and return its row. Adding 0 never evicts another item."""
+        """Add `weight` to a key's row and return the row. A weight of 0 never evicts a row."""
         row = self._rows.get(key)
         if row is None:
             if len(self._rows) >= self._size:
@@ -82,9 +82,9 @@ class SpaceSaving(Generic[R]):
 
 # -- Statistics of keys and locks since the node started
 #
-# Keys are ranked by conflicts (conditions that were false), and locks by total waiting time. An
-# uncontended command costs one type check, and uncontended keys and locks use no memory. All times
-# are cluster time.
+# Keys are ranked by their number of failed conditional writes, and locks by total waiting time.
+# Keys and locks without contention use no memory and almost no CPU time. All times are measured
+# with the timestamps of log entries.
 
 
 TRACKED = 1_000
@@ -140,7 +140,7 @@ class Contention:
         self._queued: set[int] = set()
         """IDs of the queued lock requests, tracked so that waits under 1 ms are counted too."""
         self._holds: dict[int, tuple[int, tuple[bytes, ...]]] = {}
-        """Maps each lock holder that has a maximum hold time to its deadline and its locks."""
+        """Maps the ID of each lock holder with a hold time limit to (deadline, lock names)."""
         self.decided = 0
         self.conflicts = 0
         self.grants = 0
@@ -168,7 +168,7 @@ class Contention:
                     self._observe_ended(change)
 
     def replaced(self, places: Iterable[tuple[int, LockRequest]]) -> None:
-        """Rebuild the sets of queued and granted lock requests after a snapshot is installed."""
+        """Rebuild the tracked lock waiters and holders after a snapshot is installed."""
         self._queued.clear()
         self._holds.clear()
         for place_id, place in places:
@@ -188,7 +188,7 @@ class Contention:
         return sum(now_ms > until_ms for until_ms, _ in oldest)
 
     def overheld(self, now_ms: int) -> dict[bytes, int]:
-        """Return, for each lock, the number of holders that exceed their `max_hold_ms`."""
+        """Return the number of holders of each lock that have exceeded their hold time limit."""
         late = (names for until_ms, names in self._holds.values() if now_ms > until_ms)
         return Counter(chain.from_iterable(late))
 
@@ -209,10 +209,6 @@ class Contention:
     def _observe_condition(
         self, condition: Condition | None, own: bytes | None, result: Result
     ) -> None:
-        """Count a conditional write. If it failed, count a conflict for the key that caused it.
-
-        `own` is the key that a compare-and-set writes; None for other commands.
-        """
         self.decided += 1
         unmet = result.unmet if isinstance(result, TxnResult) else result
         culprit: bytes | None = None

@@ -123,7 +123,7 @@ def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
 
 def _encode_denied(request_id: int, denied: Denied) -> bytes:
     reason = f"{denied.reason}/{denied.outcome}".encode()
-    text = str(denied).encode()[:4096]  # the advice is sent as part of the message text
+    text = str(denied).encode()[:4096]  # the text includes the error's advice to the client
     leader = (denied.leader or "").encode()
     retry = -1 if denied.retry_after_ms is None else denied.retry_after_ms
     head = _DENIED_HEAD.pack(
@@ -197,7 +197,7 @@ def _decode_denied(data: bytes) -> ForwardReply:
 # -- Responses to followers
 #
 # The responses for one log entry can total hundreds of megabytes, far more than a peer connection
-# can buffer. The excess is queued here unencoded, so that the stored values are not copied.
+# can buffer. Responses that do not fit wait here, and are encoded later to avoid copying values.
 
 
 class _Held(NamedTuple):
@@ -231,7 +231,7 @@ class Answers:
                 del self._held[peer]
 
     def on_peer_lost(self, peer: str) -> None:
-        """Drop the responses for a disconnected follower. Its clients get the outcome UNKNOWN."""
+        """Drop the queued responses for a follower that has disconnected."""
         self._held.pop(peer, None)
 
     def _takes(self, peer: str, reply: ForwardReply) -> bool:
@@ -263,9 +263,9 @@ class Forwarder:
     """Forwards commands to the leader, and tracks them until the leader responds."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, first_id: int) -> None:
-        """`first_id` must be random, so that IDs of forwarded commands differ after a restart.
+        """Forwarded commands are numbered from `first_id`, which must be random.
 
-        Otherwise a late response to the previous process could be matched to a new command.
+        Otherwise, after a restart, a late response to an old command could match a new command.
         """
         self._consensus = consensus
         self._limits = limits
@@ -275,7 +275,7 @@ class Forwarder:
         self.deadlines: Deadlines[_Sent] = Deadlines()
         self._sent: dict[int, _Sent] = {}
         self._broken: set[str] = set()
-        """Peers that disconnected, and may not have reconnected in both directions yet."""
+        """Peers that lost a connection to this node, and may not be fully reconnected yet."""
         self.forwarded = 0
         self._leader: str | None = None
         self._silent_at = inf

@@ -5,8 +5,8 @@ from typing import NoReturn, Protocol
 from kvraft.replica.replica import Replica
 
 SPARE_SHARE = 5
-"""A node that is loading a snapshot restarts when less than a fifth of its memory limit is free.
-The margin is large because resizing a hash table can allocate that much memory at once.
+"""While loading a snapshot, a node restarts if less than 1/5 of its memory limit is free. The
+margin is this large because a single hash table resize can allocate that much memory.
 """
 NOISE_SHARE = 64
 """The measured memory limit fluctuates, so changes of less than 1/64 of it are ignored."""
@@ -32,7 +32,7 @@ class Host(Protocol):
         ...
 
     def start_again(self) -> NoReturn:
-        """Restart this process with the same data directory."""
+        """Restart this process, keeping its data directory."""
         ...
 
 
@@ -80,8 +80,8 @@ class Housekeeping:
     def make_room(self) -> None:
         """Restart the node if memory cannot hold both the current state and an incoming snapshot.
 
-        The snapshot is already on disk, so the restarted process loads it without the old state.
-        Loading a snapshot at startup never causes a restart.
+        After the restart, the node loads the snapshot from disk, without the old state in memory.
+        This method does nothing during startup, so it cannot cause a restart loop.
         """
         used, limit = self._host.memory_used(), self.memory_limit
         if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:

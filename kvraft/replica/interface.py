@@ -79,7 +79,7 @@ class Node(Protocol):
 
     name: str
     machine: StateMachine
-    """The state machine, read-only. Do not keep a reference: installing a snapshot replaces it."""
+    """The state machine, for reading only. Do not cache it: a snapshot install replaces it."""
     leader: str | None
     """The name of the leader, or None if this node knows no leader."""
     watches: WatchHub

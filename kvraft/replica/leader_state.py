@@ -12,10 +12,10 @@ from kvraft.replica.upgrades import Upgrades
 
 @dataclass(frozen=True, slots=True)
 class LeaderState:
-    """The components that run only on the leader. They are dropped when the leader steps down.
+    """The components that exist only while this node is the leader.
 
-    They are created only after the leader has applied an entry of its own term. Before that, a new
-    membership change could conflict with an uncommitted change of an earlier leader.
+    They are created once the leader has applied an entry of its own term. If they started earlier,
+    they could propose a membership change that conflicts with one from a previous leader.
     """
 
     clock: ClusterClock

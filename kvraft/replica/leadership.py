@@ -21,10 +21,10 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Deni
 
 # -- Cluster time
 #
-# Cluster time is the clock formed by the timestamps of log entries. It starts at 0, and stops while
-# there is no leader or the leader is stalled. It never runs faster than the leader's clock. A
-# keepalive is timestamped only after the client has sent it, so leases and locks never expire
-# earlier than the client expects.
+# Cluster time is the clock formed by the timestamps of log entries. It starts at 0, and pauses
+# while there is no working leader. Leases and locks never expire earlier than a client expects, for
+# two reasons. Cluster time never runs faster than the leader's clock, and a keepalive gets its
+# timestamp only after the client has sent it.
 
 
 class ClusterClock:
@@ -45,10 +45,10 @@ class ClusterClock:
 
 # -- Empty entries, which make leases and lock requests expire on time
 #
-# Leases and lock requests expire only when a log entry is applied, so the leader proposes an entry
-# at each expiry time. It also proposes entries periodically, to record the time. The period is a
-# quarter of the shortest TTL or lock keepalive timeout, and at most 10 s. A failover can delay an
-# expiry by one period, plus the time without a leader, plus the time for one commit.
+# Leases and lock requests can expire only when a log entry is applied, so the leader proposes an
+# empty entry at each expiry time. It also proposes one periodically, so that a new leader resumes
+# from a recent timestamp. The period is a quarter of the shortest TTL or keepalive timeout, up to
+# 10 s. A failover delays an expiry by at most one period plus the election and one commit.
 
 
 class Ticker:
@@ -157,7 +157,8 @@ class MemberProposer:
     def renew(self, machine: StateMachine, disks: Mapping[str, int]) -> None:
         """Propose new IDs for the members' data directories (disk ID rotation), in one entry."""
         for name, disk_id in disks.items():
-            if member := machine.members.get(name):  # a new learner may not be recorded yet
+            # Skip a new learner whose addition has not been applied yet.
+            if member := machine.members.get(name):
                 self._joining += 1
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)
@@ -173,18 +174,17 @@ class MemberProposer:
         self._submit(wanted, answered)
 
     def _joined(self, outcome: Answer | Denied) -> None:
-        """Handle the result of proposing a disk ID. After a failure, the member asks again."""
+        """Handle the result of a disk ID proposal. No retry is needed: the member asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
             self._event(f"a member's new disk ID was rejected: {outcome.result.message}")
 
     def _bootstrapped(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):  # allow another attempt to bootstrap the cluster
+        if isinstance(outcome, Denied):  # the bootstrap failed, so allow a retry
             self._bootstrapping = False
 
 
 def _member(name: str, hello: Hello | None) -> Member:
-    """Return a member's record. If the member has not connected yet, its disk ID stays empty."""
     if hello is None:
         return Member(name, EMPTY_SLOT)
     return Member(hello.name, hello.disk_id, hello.command_version)
@@ -192,7 +192,7 @@ def _member(name: str, hello: Hello | None) -> Member:
 
 # -- Leadership transfer: on request, or because the leader's disk is nearly full
 #
-# Raft abandons a leadership transfer after one election timeout. The caller may time out earlier.
+# A transfer is abandoned after one election timeout, even if the caller's deadline is different.
 
 
 class LeadershipTransfer:
@@ -241,9 +241,9 @@ class LeadershipTransfer:
     def watch_disk(self, free_bytes: int) -> str | None:
         """Transfer leadership if the leader's disk is nearly full, and return the chosen successor.
 
-        Called once per second. The successor must have twice the minimum free space, so that it
-        does not soon have to transfer leadership again. It must also be fully caught up, because
-        writes are blocked during the transfer.
+        The successor must be fully caught up, because writes are blocked during the transfer. It
+        also needs twice the minimum free space, so that it can remain leader for a while. Call this
+        once per second.
         """
         roomy = self._had_space = self._have_space
         self._have_space = set()
@@ -273,7 +273,7 @@ class LeadershipTransfer:
             caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def refused(self, found: NotHandedOver) -> Denied:
-        """Return the error for a failed transfer, or for a leader-only request on a follower."""
+        """Convert a failed leadership transfer, or a request to a non-leader, into an error."""
         if found.may_yet:
             return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, found.why)
         if found.silent:

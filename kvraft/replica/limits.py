@@ -16,13 +16,13 @@ class ReplicaLimits:
     time to apply an entry below 50 ms.
     """
     wide_cost: int = 256
-    """Estimated cost of a command that may touch 10,000 keys, such as a range delete, where a put
-    costs 1. Such a command takes about 23 ms, and gets a log entry of its own.
+    """Estimated cost of a command that can touch 10,000 keys, such as a range delete. For
+    comparison, a put costs 1. Such a command takes about 23 ms, and gets its own log entry.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries, plus one if the last entry has only one command.
-    Further commands wait and are batched into the next entry. In benchmarks, a value of 2 halved
-    the batch size and cut throughput by a third, because each entry has a fixed CPU cost.
+    """Maximum number of uncommitted log entries; further commands wait for the next batch. One
+    extra entry is allowed if the last entry has only one command. In benchmarks, a value of 2
+    halved the batch size and cut throughput by a third, because each entry has a fixed CPU cost.
     """
     gather_ms: int = 20
     """Time for which the leader delays keepalives, and requests for a held lock, to batch them with
@@ -54,22 +54,22 @@ class ReplicaLimits:
     accepts when its command queue is full.
     """
     laggard_bytes: int = 4 << 20
-    """Follower lag at which the leader starts to throttle writes. A smaller lag can be normal on a
-    high-latency link.
+    """The leader throttles writes when a follower lags by this many bytes. A smaller lag can be
+    normal on a high-latency link.
     """
     laggard_wait_ms: int = 1_000
-    """Maximum delay of a write's response while writes are throttled for a lagging follower. Writes
-    that would wait longer fail with OVERLOAD. Sequential clients wait less than 600 ms.
+    """Maximum time by which the write throttle delays a response. A write that would wait longer
+    fails with OVERLOAD. A client that sends one write at a time waits less than 600 ms.
     """
     retry_ms: int = 100
     """Retry delay suggested to clients when there is no quorum, or when writes are throttled."""
     retry_soon_ms: int = 20
-    """Retry delay suggested to clients just after the leader was lost (see `soon_ms`). The delay is
-    short because a new leader is elected 30 to 50 ms after the leader's process exits.
+    """Retry delay suggested to clients during the first `soon_ms` after the leader is lost. It is
+    short because a new leader is elected within 30 to 50 ms if the leader's process exits.
     """
     soon_ms: int = 300
-    """Time after losing the leader during which a node tells clients to retry quickly. If no leader
-    is elected by then, the election probably has to wait for a full election timeout.
+    """For this long after losing the leader, a node tells clients to retry quickly. If there is
+    still no leader after this time, the failover will probably take a full election timeout.
     """
     forwarded: int = 10_000
     """Maximum number of unanswered commands that a follower has forwarded to the leader."""
@@ -78,18 +78,18 @@ class ReplicaLimits:
     then reports their outcome as UNKNOWN.
     """
     small_answer_bytes: int = 512
-    """The leader sends its response to a forwarded command without flow control if the response is
-    at most this large. A peer connection can buffer 10,000 such responses.
+    """Maximum size of a response to a forwarded command that bypasses flow control. The connection
+    from the leader to a follower can buffer 10,000 responses of this size.
     """
     readers: int = 50_000
     """Maximum number of linearizable reads that wait for a ReadIndex round on a node."""
     tick_max_ms: int = 10_000
-    """Maximum interval between log entries while any lease or lock request can expire. Entries
-    carry the cluster's clock, so this interval limits how much a failover can delay an expiry.
+    """Maximum interval between log entries while leases or lock requests exist. A new leader
+    resumes the clock from the last entry, so a longer interval delays expiry after a failover.
     """
     snapshot_log_bytes: int = 16 << 20
-    """A node takes a snapshot when its log has grown by this much, or by half the state size if
-    that is larger. This bounds memory use and restart time, and keeps write amplification below 3.
+    """Log growth that triggers a snapshot. If half the state size is larger, that is used instead.
+    Snapshots bound memory use and restart time, and this rule keeps write amplification below 3.
     """
     snapshot_slice_ms: float = 1.0
     """Time spent encoding a snapshot or a state hash before the node yields to the event loop."""
@@ -107,7 +107,7 @@ class ReplicaLimits:
     """Free disk space below which the leader rejects commands that add data."""
     bootstrap_wait_ms: int = 1_000
     """Time that the first leader waits for all members to connect before it bootstraps the cluster.
-    A member that connects later counts towards the quorum only once its disk ID is committed.
+    A member that connects later cannot vote until the leader has registered it.
     """
     join_retry_ms: int = 500
     """Minimum interval between the leader's attempts to commit the same member's join request."""
@@ -136,7 +136,9 @@ class ReplicaLimits:
     watch_total_bytes: int = 64 << 20
     """Maximum bytes buffered for all watches. A node with little memory lowers this limit."""
     watch_slice_revisions: int = 256
-    """Maximum number of past revisions that a watch reads per event loop iteration (under 1 ms)."""
+    """Maximum number of past revisions that a watch reads in one event loop iteration. Reading them
+    takes less than 1 ms.
+    """
     watch_slice_events: int = 1_000
     """Maximum number of past events that a watch reads per event loop iteration (about 4 ms).
     Revisions are read whole, so one large revision can exceed the limit.
@@ -144,8 +146,8 @@ class ReplicaLimits:
     watch_wakes: int = 32
     """Maximum number of watches that send events per event loop iteration (0.1 ms each)."""
     watch_pause_ms: float = 1.0
-    """After sending events to watches, a node pauses delivery for this long per notified watch. The
-    pause limits watch delivery to a tenth of the event loop's time.
+    """Pause between rounds of watch delivery, per watch served in the last round. The pause limits
+    watch delivery to a tenth of the event loop's time.
     """
     watch_gather_ms: float = 200.0
     """Maximum pause between two deliveries of watch events, however many watches there are."""
@@ -160,8 +162,8 @@ class ReplicaLimits:
     lock_position_ms: int = 1_000
     """Minimum interval between updates of a waiting lock request's queue position."""
     lock_pause_ms: float = 1.0
-    """Multiplied by the number of waiting lock requests, this gives the minimum interval between
-    updates of their queue positions. It limits the updates to a tenth of the event loop's time.
+    """Minimum interval between updates of lock queue positions, per waiting lock request. It limits
+    these updates to a tenth of the event loop's time.
     """
     lock_grace_ms: int = 1_000
     """Time that a client has to reconnect after its lock request's stream breaks. After this time,
@@ -174,8 +176,8 @@ class ReplicaLimits:
 
 
 LOG_TAIL_BYTES = 16 << 20
-"""Amount of log retained after a snapshot, so that a slow follower can catch up without a snapshot.
-After a restart, this log is also held in memory until new entries arrive.
+"""Bytes of already snapshotted log to retain, so that a slow follower can catch up from the log. A
+restarted node holds this part of the log in memory until new entries arrive.
 """
 LOG_TAIL_SHARE = 64
 """The log retained after a snapshot is limited to 1/64 of the memory limit, because small log

@@ -28,7 +28,7 @@ class Waiter:
     standing: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
     ended: Answer | Denied | None = None
-    """The stream's error: the lock request was rejected, or this node can no longer track it."""
+    """The error that closed the stream, such as a rejected lock request; None if there is none."""
     is_answered: bool = False
     index: int = 0
     """Log index of the Acquire command that this stream submitted; 0 if unknown."""
@@ -37,8 +37,8 @@ class Waiter:
     asked_again: int = 0
     """Log index at which any client last repeated this lock request."""
     has_entered: bool = False
-    """Whether this stream saw the lock request become queued or granted. If not, the client may
-    already hold the lock through an earlier stream.
+    """Whether the lock request was queued or granted during this stream. If not, the request may
+    belong to an earlier stream of the same client, and must not be released.
     """
     deadline: float = 0.0
     """Time of the next check of the request's position in the lock's queue."""
@@ -58,10 +58,10 @@ class Waiter:
         return self.standing is not None and self.standing.standing is LockRequestState.QUEUED
 
     def lives_by_its_lease(self, attach_ms: int) -> bool:
-        """Return whether renewing the lock request's lease is enough to keep the request alive.
+        """Return whether the lock request needs no keepalives other than its lease's renewals.
 
-        That is the case if the lease was created for this request, and its TTL is at most the
-        keepalive timeout of lock requests (`attach_ms`).
+        This is true if the request has its own lease, and the lease's TTL does not exceed the
+        request's keepalive timeout (`attach_ms`).
         """
         ttl_ms = self.command.ttl_ms
         return ttl_ms is not None and ttl_ms <= attach_ms
@@ -93,7 +93,7 @@ class Waiter:
             self.wake()
 
     def finish(self) -> None:
-        """Record that the final state of the lock request may have been delivered to the client."""
+        """Mark the stream as finished, because the client may have received the final result."""
         self.is_finished = True
 
     def close(self) -> None:
@@ -105,10 +105,10 @@ class Waiter:
 
 # -- Releasing the lock requests of broken streams
 #
-# When a client's stream closes, the node cannot tell whether the client cancelled or lost its
-# connection. The node therefore keeps the lock request for a grace period, in which the client can
-# retry on any node. After that period, the node releases the request unless the log shows a retry
-# or a confirmed grant. If the release fails, the request expires later for lack of keepalives.
+# A closed stream can mean that the client cancelled, or that it lost its connection and will retry.
+# The node therefore waits for a grace period before it releases the client's lock request. It skips
+# the release if the log shows that the client has retried or has confirmed holding the lock. If the
+# release fails, the request eventually expires because it gets no more keepalives.
 
 
 Submit = Callable[[Command, float, Done], None]
@@ -169,7 +169,7 @@ class PendingReleases:
                 self._release(key, pending, now)
 
     def clear(self) -> None:
-        """Cancel all scheduled lock releases, because their clients may have reconnected unseen."""
+        """Cancel all scheduled lock releases, as this node may have missed a client's retry."""
         for key in list(self.by_key):
             self._drop(key)
 
@@ -196,14 +196,14 @@ class PendingReleases:
 # -- All streams of one node
 #
 # `LockHub` wakes a client's stream whenever the state of its lock request changes. It also sends
-# batched keepalives for queued lock requests, unless lease renewals already keep them alive. If
-# this node can no longer track the requests, it closes the streams with an error. Clients then
-# repeat their requests on another node, and keep their position in the queue.
+# batched keepalives for the queued requests that need them. If this node can no longer track the
+# requests, it closes the streams with an error. Clients then retry on another node, without losing
+# their position in the lock's queue.
 
 
 ATTACHED_PLACES = RequestLimits().attached_places
 ATTACHES_A_LIMIT = 3
-"""Number of keepalives sent within a lock request's timeout, so that one may safely be lost."""
+"""Number of keepalives sent per timeout period of a lock request. Losing one is harmless."""
 
 
 class LockHub:
@@ -338,7 +338,6 @@ class LockHub:
         self._forget_closed([waiter])
 
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
-        """Handle the result of the Acquire command, or use the local lock state if it is newer."""
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
@@ -365,11 +364,10 @@ class LockHub:
             self._pending.add(waiter, self._alarm.now())
 
     def _is_abandoned(self, waiter: Waiter) -> bool:
-        """Return whether a closed stream has left an active lock request without a client."""
         if waiter.is_finished or waiter.ended is not None:
             return False
         if waiter.standing is None:
-            return True  # the lock request may exist although no result has arrived
+            return True  # no result has arrived yet, but the request may have been applied
         is_over = waiter.standing.standing is LockRequestState.ENDED
         return waiter.has_entered and not is_over and waiter.asked_again <= waiter.index
 

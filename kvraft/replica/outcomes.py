@@ -102,7 +102,7 @@ class Deadlines(Generic[D]):
     def __init__(self) -> None:
         self._buckets: dict[int, dict[D, None]] = {}
         self.first = math.inf
-        """The bucket of the earliest deadline. It may be too low after an object is removed."""
+        """A lower bound for the number of the earliest non-empty deadline bucket."""
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets.values()))

@@ -21,7 +21,7 @@ from kvraft.replica.outcomes import Answer, Denied, Done
 POLL_S: Final = 0.1
 """Interval between the leader's checks of the members."""
 NEAR_POLLS: Final = 3
-"""A member counts as up to date if it is at most this many poll intervals behind the leader."""
+"""A member is up to date if it has all entries that were committed this many polls ago."""
 CONTACT_MS: Final = 300
 """To count as up to date, a member must have acknowledged a heartbeat sent within this time."""
 STEADY_S: Final = 1.0
@@ -48,14 +48,14 @@ class Reconfiguration:
         too_small: Callable[[str], str | None],
         event: Callable[[str], None],
     ) -> None:
-        """`too_small` returns an explanation if a member lacks the memory for the state."""
+        """`too_small` takes a member's name, and returns an error if it has too little memory."""
         self._consensus = consensus
         self._membership = membership
         self._handover = handover
         self._too_small = too_small
         self._event = event
         self._commits = deque([consensus.status().commit_index] * NEAR_POLLS, maxlen=NEAR_POLLS)
-        """The commit index at each of the leader's last few checks of the members."""
+        """The leader's commit index at each of the last few polls, oldest first."""
         self._steady_at: dict[str, float] = {}
         self.waits: Mapping[str, Problem | None] = {}
         """Why each learner has not been promoted yet; None if the learner is ready."""

@@ -200,10 +200,10 @@ class Replica:
     ) -> None:
         """Create the replica, and its Raft engine by calling `build_consensus`.
 
-        `election_ms` is the minimum election timeout, and also the most that cluster time advances
-        at once. `idle_s` is the time since the previous process last wrote to disk. `host_problems`
-        returns warnings about the machine and the settings. `make_room` is called regularly while a
-        snapshot is loaded, and restarts the process if memory runs low.
+        - `election_ms`: the minimum election timeout. It also limits jumps of the cluster's clock.
+        - `idle_s`: the time since the data directory was last written.
+        - `host_problems`: returns warnings about the machine and the settings.
+        - `make_room`: restarts the process if memory runs low while a snapshot is being loaded.
         """
         self.name = name
         self.now = environment.now
@@ -217,14 +217,14 @@ class Replica:
         self._host_problems, self._make_room = host_problems, make_room
         self.timings = Timings(environment.now)
         self._majority_at = environment.now() - idle_s
-        """Last time this node reached a quorum; initially, the time of its last disk write."""
+        """Time of the last contact with a quorum. At startup, the last disk write is used."""
         self.leader: str | None = None
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
         self._stopping = False
         self._has_accepted = False
-        """Whether a request was accepted in this event loop iteration. If so, further requests in
-        the same iteration skip the quorum check.
+        """Whether a request has passed the quorum check in this event loop iteration. The check
+        runs only once per iteration.
         """
         self._slice_at = 0.0
         self.consensus = build_consensus(self)
@@ -266,7 +266,8 @@ class Replica:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
-        if self.machine.cluster_id:  # not needed at bootstrap, which has a random cluster ID
+        # Make this term's first entry unique. A bootstrap entry already has a random cluster ID.
+        if self.machine.cluster_id:
             self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
         return LeaderState(
             ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
@@ -450,7 +451,8 @@ class Replica:
     def _slice(self, now: float) -> None:
         """Work on a snapshot or state hash for about 1 ms, then pause so that requests can run.
 
-        Without the pause, a write would lose 1 ms in each of its ten or so event loop iterations.
+        Without the pause, a write would wait 1 ms in each of the roughly ten loop iterations that
+        it needs to complete.
         """
         more = self._snapshotter.step(self.machine)
         if self._hashes.hashing:
@@ -522,7 +524,8 @@ class Replica:
             elif isinstance(result, MarkerResult):
                 self._hashes.on_marker(machine, index, result.nonce)
         if self._leading and self._leading.ticker.overdue(machine):
-            self._environment.wake()  # more leases or locks must expire, which takes another entry
+            # Propose another entry to expire the remaining leases and locks.
+            self._environment.wake()
         self.timings.on_applied(index, begun, None if flight is None else flight.proposed_at)
         return AppliedBatch(results, machine.revisions)
 

@@ -26,7 +26,7 @@ class Reports:
         self._name = name
         self._newest: dict[str, tuple[float, Report]] = {}
         self._known_since: dict[str, float] = {}
-        """When each peer was first seen; used as the report time until the peer sends a report."""
+        """Time at which each peer was first seen, used to date peers that have sent no report."""
 
     def tell(self, report: Report, now: float) -> None:
         """Send this node's status report to every peer whose version supports status reports."""
@@ -62,8 +62,7 @@ class Reports:
     def memory_limits(self) -> Mapping[str, int]:
         """Return the memory limit of each member, if known.
 
-        An offline member's last reported limit still counts, because the state must fit when it
-        returns.
+        Offline members are included, because they must be able to load the data when they return.
         """
         limits = {name: each.memory_limit for name, each in self._consensus.known_peers().items()}
         limits |= {name: report.memory_limit for name, (_, report) in self._newest.items()}
@@ -80,7 +79,7 @@ class Reports:
         said = sorted([own, *others])
         if len(said) > (1 + len(voters)) // 2:
             return said[len(said) // 2]
-        # Too few voters have reported a limit. While waiting for them, use at least the default.
+        # Until a majority has reported its limits, use our own limit or the default if larger.
         return max(own, RequestLimits().state_bytes) if self._expected() else own
 
     def _expected(self) -> bool:

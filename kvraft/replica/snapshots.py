@@ -133,7 +133,7 @@ class Snapshotter:
         def done() -> None:
             self._sink = None
             current = self._consensus.status().snapshot_index
-            if current < index:  # discarded, because a newer snapshot is being installed
+            if current < index:  # our snapshot was discarded in favour of one from the leader
                 self._ask_again(serving)
                 return
             self.taken += current == index
@@ -146,9 +146,9 @@ class Snapshotter:
 
 # -- State hashes, compared between nodes
 #
-# A special log entry, the hash marker, makes every node hash its state at the same log index, so
-# all hashes must be equal. Each node sends its hash to its peers, and the node that received the
-# client's request collects them. A node that cannot compute its hash is reported as missing.
+# A special log entry makes every node hash its state at the same log index, so the hashes must be
+# equal. The nodes send their hashes to each other, and the node that received the client's request
+# collects them. If a node cannot compute its hash, the response lists that hash as missing.
 
 
 Gathered = Callable[[list[StateHash] | Denied], None]
@@ -291,8 +291,8 @@ SLICE_BYTES = 16 << 10
 """Snapshot bytes decoded per event loop iteration while loading. This takes 1 to 2 ms."""
 
 ROOM_BYTES = 1 << 20
-"""A node that loads a snapshot checks its memory usage each time it has read this many bytes. Once
-decoded, small keys take five times as much memory.
+"""While loading a snapshot, a node checks its memory usage each time it has read this many bytes.
+With small keys, the decoded data takes five times as much memory as it does on disk.
 """
 
 
@@ -300,7 +300,6 @@ class StateLoading:
     """Decodes a snapshot into a new state machine, one slice at a time."""
 
     def __init__(self, source: SnapshotSource, make_room: Callable[[], None]) -> None:
-        """`make_room` is called regularly during loading, to check that memory suffices."""
         self._source = source
         self._make_room = make_room
         self._loader = StateLoader()

@@ -22,7 +22,7 @@ from kvraft.replica.traits import takes_space
 
 
 class Admission:
-    """Checks commands against the store's size limit, members' memory and the leader's disk."""
+    """Rejects commands if the store is full, a member lacks memory, or disk space is low."""
 
     def __init__(self, requests: RequestLimits, limits: ReplicaLimits) -> None:
         self._least_free = limits.free_disk_bytes
@@ -99,8 +99,8 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 # -- Memory: whether the smallest member can hold the state
 #
 # Every member holds the whole state in memory, so the member with the least memory limits the
-# store's size. The memory estimate covers normal operation, writing a snapshot, and startup. It
-# excludes installing the leader's snapshot, because a member can restart to make room for that.
+# store's size. The estimate covers normal operation, writing a snapshot, and startup. It leaves out
+# installing a snapshot from the leader, because a member can restart to free memory for that.
 
 
 PROCESS_BYTES = 64 << 20
@@ -108,8 +108,8 @@ PROCESS_BYTES = 64 << 20
 KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 EVENT_MEMORY_BYTES = 255
-"""Memory overhead of one event in the store's history, excluding the key's old value. The history's
-size limit is accounted differently: it counts both the old and the new value.
+"""Memory used by one event in the store's history, in addition to the key's old value. Note that
+the history's size limit counts differently: it includes both the old and the new value.
 """
 USUAL_BYTES = 256
 """Assumed average size of a key and its value while the store is empty."""
@@ -173,9 +173,9 @@ class MemoryMonitor:
         )
 
     def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:
-        """Estimate a member's peak memory usage. `allowed` is its memory limit, or 0 if unknown.
+        """Estimate the peak memory usage of a member whose memory limit is `allowed` (0: unknown).
 
-        `history` overrides the configured size limit of the store's revision history.
+        If `history` is given, it replaces the configured size limit of the revision history.
         """
         amounts = machine.amounts()
         log = max(self._limits.snapshot_log_bytes, amounts.state_bytes // 2)
@@ -183,7 +183,7 @@ class MemoryMonitor:
             PROCESS_BYTES
             + allowed // SPARE_SHARE
             + log
-            + log // 2  # log growth while a snapshot is being written (measured)
+            + log // 2  # the log keeps growing by about this much while a snapshot is written
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + amounts.state_bytes
             + KEY_BYTES * amounts.keys
@@ -198,13 +198,13 @@ class MemoryMonitor:
 def history_bytes(amounts: Amounts, limit: int) -> int:
     """Estimate the memory that the revision history will use once it reaches its size limit.
 
-    Without this reserve, overwriting keys in a full store could exhaust the memory. Deleting keys
-    would not help, because the history keeps deleted values. The estimate uses the average size of
-    a key and its value, but is raised if the existing history is already larger.
+    This memory must be reserved, or overwriting keys in a full store could exhaust the memory.
+    Deletes would not help, because the history keeps deleted values. The estimate is based on the
+    average size of a key-value pair, or on the existing history if that gives a larger result.
     """
     keys, events = amounts.keys, amounts.events
     usual = amounts.state_bytes // keys if keys else USUAL_BYTES
     full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + 2 * usual)
     values = amounts.history_bytes - EVENT_BYTES * events
     replaced = EVENT_MEMORY_BYTES * events + values // 2
-    return max(full, replaced * 3 // 4)  # discount events that have no old value
+    return max(full, replaced * 3 // 4)  # 3/4, because some events have no old value

@@ -9,7 +9,7 @@ from kvraft.replica.contention import Histogram
 BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 """Upper bounds of the latency buckets, from a write on a fast disk to a request that times out."""
 RECENT: Final = 256
-"""Number of recent timings kept to explain slow requests. They cover about a second under load."""
+"""Number of recent log entry timings kept for analysing slow requests (about 1 s under load)."""
 PARTS: Final = ("queue", "fsync", "peers", "apply")
 """The phases into which the latency of a slow request is broken down."""
 

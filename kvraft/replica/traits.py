@@ -50,22 +50,21 @@ COPIED_BYTES_A_COST = 65_536
 ENTRIES_A_COST = 40
 """Reading this many keys in a range takes as long as one put (0.2 ms)."""
 CLAUSES_A_COST = 4
-"""Evaluating this many comparisons that need no JSON parsing takes as long as one put."""
+"""Number of simple (non-JSON) comparisons that take as long to evaluate as one put."""
 NAMES_A_COST = 16
-"""Adding a request to this many lock queues, or removing it, takes as long as one put (0.2 ms)."""
+"""Number of lock queue insertions or removals that take as long as one put (0.2 ms)."""
 PLACES_A_COST = 40
-"""Applying this many keepalives for lock requests takes as long as one put (0.2 ms)."""
+"""Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
 STEPS_A_COST = 200
-"""Checking this many lock requests for a deadlock takes as long as one put (0.2 ms)."""
+"""Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
 
 class EntryCosts:
     """Estimates the cost of applying each command of one log entry, where a put costs 1.
 
-    `wide` is the cost of a command that may touch thousands of keys. The estimator remembers
-    earlier writes in the same entry, so that it does not underestimate an update of a large value
-    that was only just written.
+    `wide` is the cost of a command that can touch thousands of keys. The cost of an update depends
+    on the value's size, so the estimator also tracks values written earlier in the same entry.
     """
 
     def __init__(self, machine: StateMachine, wide: int) -> None:
@@ -94,7 +93,7 @@ class EntryCosts:
         return self._condition(command.condition) + sum(map(self.of, operations))
 
     def update(self, command: Update) -> int:
-        """The cost of an update grows with the size of the value that it parses or copies."""
+        """Return the cost of an update, which grows with the size of the value."""
         given, is_json, copies = 0, False, False
         for action in command.actions:
             if isinstance(action.operand, bytes):
@@ -130,7 +129,7 @@ class EntryCosts:
         return 1 + len(command.places) // PLACES_A_COST
 
     def _condition(self, condition: Condition | None) -> int:
-        """Return the cost of a condition. Each value is parsed as JSON at most once."""
+        """Return the cost of evaluating a condition, counting JSON parsing once per key."""
         clauses = clauses_of(condition)
         as_json = {each.key for each in clauses if each.pointer or each.target is Target.JSON}
         read = sum(self._value_bytes(key) // JSON_BYTES_A_COST for key in as_json)
@@ -143,8 +142,8 @@ class EntryCosts:
 
 # -- Commands that add data
 #
-# Sessions, stored write results and lock requests have their own limits, and do not count toward
-# the store's size. Deleting from a full store thus works even if it needs a session or a lock.
+# Sessions, stored write results and lock requests have separate limits, and do not count toward the
+# store's size. So even in a full store, a client can open a session or lock in order to delete.
 
 
 FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
@@ -184,8 +183,8 @@ class Traits(NamedTuple):
     call: str = ""
     """The command's protobuf field name in the pipeline RPC; empty if not supported there."""
     passes: bool = False
-    """Whether an overloaded leader still accepts the command, as it does keepalives and releases.
-    Releases still wait in the queue, because an earlier command may need the lock or lease.
+    """Whether the leader accepts the command even when overloaded, like a keepalive or a release.
+    This does not imply priority: a release must not overtake commands that need its lock or lease.
     """
     is_urgent: bool = False
     """Whether the command may skip the leader's queue, as keepalives do."""

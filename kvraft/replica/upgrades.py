@@ -16,9 +16,9 @@ Submit = Callable[[MemberDisk | Upgrade, Callable[[Answer | Denied], None]], Non
 class Upgrades:
     """Records each member's version, and raises the cluster version once all members support it.
 
-    Until then, a member can be downgraded. The leader proposes one version change at a time. It
-    waits while a member's disk ID is changing, because a version change rewrites the member's whole
-    record and would undo the new disk ID.
+    Members can be downgraded until the cluster version is raised. Version changes are proposed one
+    at a time. They wait for any pending disk ID change, which they would otherwise overwrite
+    because both are stored in the same member record.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Upgrades:
         self._holders: list[Caller[Denied | None]] = []
 
     def step(self, machine: StateMachine, now: float) -> None:
-        """Propose the next change of a member's version, or the upgrade itself, if one is due."""
+        """Propose a member's changed version, or upgrade the cluster if all members are ready."""
         self.poll_at = now + self._pause_s
         if self._submitted or self._membership.is_joining:
             return
@@ -54,7 +54,7 @@ class Upgrades:
         for member in machine.members.values():
             version = self._version(member, hellos) | (HELD if held else 0)
             if member.disk_id != EMPTY_SLOT and member.command_version != version:
-                # Keep the committed disk ID. The ID that the member reports may be uncommitted.
+                # Use the committed disk ID, because the ID in the handshake may be uncommitted.
                 self._propose(MemberDisk(Member(member.name, member.disk_id, version)))
                 return
         self._settle(None)
@@ -139,7 +139,7 @@ def waits_for(consensus: Consensus, machine: StateMachine, version: int) -> list
 
 
 def present(consensus: Consensus) -> dict[str, Hello]:
-    """Return the handshake data of the connected members, including this node."""
+    """Return the handshake message of each connected member, and of this node."""
     status = consensus.status()
     there = {status.name, *(peer.name for peer in status.peers if peer.connected)}
     return {name: hello for name, hello in consensus.known_peers().items() if name in there}
@@ -155,7 +155,7 @@ def obstacles(
 ) -> list[str]:
     """Return the reasons why the cluster cannot upgrade to `version`, one line each.
 
-    `heard` holds the versions that connected members report, which override their stored versions.
+    `heard` maps connected members to their current versions, which override the stored ones.
     """
     found = (
         ["the upgrade is on hold (resume it with `kvraft upgrade go`)"] if is_held(members) else []

@@ -65,10 +65,10 @@ class Change:
         self.revision = revision
         self.event = event
         self.encoded: list[bytes | None] = [None, None]
-        """The event encoded without and with the key's previous value; None until needed."""
+        """Cached encodings of the event: first without, then with the key's previous value."""
 
     def size(self, *, previous: bool) -> int:
-        """Return the number of bytes that the event counts for in buffer and message limits."""
+        """Return the event's size in bytes, as counted toward buffer and message limits."""
         event = self.event
         size = len(event.key) + EVENT_OVERHEAD_BYTES
         if event.record is not None:
@@ -133,8 +133,8 @@ class Topic:
         self._drop(begin)
 
     def clear(self, revision: int) -> None:
-        """Empty the buffer, and make all watches continue from the store's history. Watches that
-        were up to date continue after `revision`.
+        """Empty the buffer, so that all watches must read from the store's history instead. Watches
+        that had read the whole buffer resume after `revision`.
         """
         self.cut(0)
         readers, self.readers = self.readers, {}
@@ -228,21 +228,21 @@ def _drop(topics: dict[bytes, list[Topic]], start: bytes, topic: Topic) -> None:
 
 # -- One watch
 #
-# A watch never skips an event. A watch that is too slow for the event buffer reads the store's
-# history instead. If the history is compacted too, the watch fails and reports its next revision.
+# A watch never skips an event. If it falls behind the event buffer, it reads from the store's
+# history. If those events are already compacted, it fails with the first revision that it missed.
 
 
 class Message(NamedTuple):
     """One message on a watch stream."""
 
     changes: list[Change]
-    """The events in order. If a revision is too large for one message, its events are split, and
-    `revision` stays below it until the last part. A client that reconnects gets all parts again.
+    """The events, in order. A large revision may be split across several messages. Only the last of
+    them advances `revision`, so a client that reconnects receives the whole revision again.
     """
     revision: int
     """Revision up to which all events have been sent."""
     is_mark: bool
-    """Whether this is the watch's first message or a progress notification; both need a header."""
+    """Whether the message needs a response header: true for first and progress messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,9 +285,9 @@ class Watcher:
         progress_s: float,
         on_news: Callable[[], None],
     ) -> None:
-        """The watch sends the events that follow the revision `position`.
+        """Create a watch that sends the events after revision `position`.
 
-        The callback `on_news` signals new events, but only after `take` has found no message.
+        After `take` has returned None, `on_news` is called as soon as new events are available.
         """
         self._hub = hub
         self._on_news = on_news
@@ -310,7 +310,7 @@ class Watcher:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the watch is catching up on past events. If so, keep calling `take`."""
+        """Whether the watch is reading past events. The caller must then poll with `take`."""
         return self.next_chunk < 0 and self.ended is None
 
     @property
@@ -399,7 +399,7 @@ class Watcher:
             changes, is_all = self._pack(self._chosen(revisions))
             if not is_all:
                 return changes
-            # Advance to the last revision read, or to the store's revision if no events remain.
+            # Advance to the last revision read. If there were no events, skip to the current one.
             last = revisions[-1].revision if revisions else past.revision
             self.position = max(self.position, last)
         if self.position >= past.revision:
@@ -454,8 +454,8 @@ class Watcher:
 
 # -- All watches of one node
 #
-# A watch is woken when new events arrive, and sends them once its client is ready. Wake-ups are
-# spread over event loop iterations. With many watches, events are batched for longer.
+# New events wake a watch, which sends them once its client is ready. To keep the node responsive,
+# only a few watches are woken per loop iteration. The more watches, the longer events are batched.
 
 
 class Alarm(Protocol):
@@ -486,7 +486,7 @@ class WatchHub:
     def __init__(
         self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
     ) -> None:
-        """`past` is a getter for the state machine, because installing a snapshot replaces it."""
+        """`past` returns the current state machine, which changes when a snapshot is installed."""
         self.limits = limits
         self.past = past
         self.now = alarm.now
@@ -521,7 +521,7 @@ class WatchHub:
     ) -> Watcher | WatchEnd | Denied:
         """Open a watch at revision `start`, or after the current revision if `start` is None.
 
-        If `start` is None, call this right after a read barrier, so that the revision is not stale.
+        In the second case, run a read barrier first, so that the current revision is not stale.
         """
         past = self.past()
         # Revision 1 is the empty store, which has no events.
@@ -563,7 +563,7 @@ class WatchHub:
         self._alarm.wake()
 
     def tick(self, now: float, *, is_led: bool) -> None:
-        """Send due events and progress notifications. `is_led` means that a leader is known."""
+        """Send pending events and progress notifications. `is_led` is True if a leader is known."""
         if is_led:
             self._led_at = now
         if not self._watchers:
@@ -656,7 +656,7 @@ class WatchHub:
             self._size_bytes -= before - topic.size_bytes
 
     def _mark_before_compaction(self, past: StateMachine) -> None:
-        """Send idle watches the current revision, so clients can resume after a compaction."""
+        """Send idle watches a progress notification before their last revision is compacted."""
         self._marked_behind = (past.compacted_revision + past.revision) // 2
         for watcher in self._watchers:
             if watcher.sent_revision < self._marked_behind and watcher.is_idle:

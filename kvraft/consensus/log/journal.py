@@ -25,9 +25,9 @@ from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
 from kvraft.storage.wal import WriteAheadLog
 
 # -- SyncObj's form of a log command
-# PySyncObj unpickles the commands that it applies, so it must never get raw bytes from the network
-# or the disk. kvraft therefore sends and stores only payloads, and builds the pickle around each
-# payload here. The pickle has a fixed layout, which `test_pysyncobj_contract.py` checks.
+# PySyncObj unpickles every command that it applies, which is unsafe for bytes from the network or
+# the disk. So kvraft never sends or stores a pickle. It wraps each payload in a fixed pickle here,
+# just before PySyncObj gets it. `test_pysyncobj_contract.py` checks the pickle's layout.
 
 
 NO_OP = b"\x01"
@@ -71,7 +71,7 @@ FIRST_INDEX: Final = 1
 
 _ADD: Final = Struct("<QQB")  # log index, term, whether the entry is a no-op
 _CUT: Final = Struct("<Q")
-_TERM: Final = Struct("<QBB")  # term, two flags of `Vote`; then the name of the node voted for
+_TERM: Final = Struct("<QBB")  # term and two vote flags, followed by the chosen candidate's name
 _RESET: Final = Struct("<QQ")
 _MEMBERS: Final = Struct("<QQB")  # cluster ID, log index of the last change, number of members
 _MEMBER: Final = Struct("<QB")  # a member's disk ID and the length of its name, which follows
@@ -103,7 +103,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The registered ID of each member's data directory. A vote counts only with that ID."""
+    """The registered ID of each member's data directory. Votes from other IDs are ignored."""
 
     cluster_id: int = 0
     index: int = 0
@@ -215,10 +215,10 @@ def _members(data: bytes) -> Members:
 
 
 # -- Term starts, which distinguish two histories even after their entries are trimmed
-# To compare two logs, it is normally enough to compare the index at which each term starts, because
-# a term has only one leader. Two clusters that run on copies of the same disks are the exception:
-# they can start the same term at the same index. A term's first entry is always a no-op, so the
-# checksum of its second entry is compared to tell such clusters apart.
+# A term has only one leader, so two logs can normally be compared by the start index of each term.
+# This fails for a cloned cluster, which can start the same term at the same index as the original.
+# To detect that case, nodes also compare a checksum of each term's second entry. The first entry is
+# of no use, because it is always a no-op.
 
 
 STARTS_KEPT: Final = 40
@@ -230,13 +230,13 @@ DIGESTED_BYTES: Final = 4_096
 def term_starts(
     entries: Sequence[Entry], older: Sequence[TermStart], last_index: int
 ) -> tuple[TermStart, ...]:
-    """Return the first entry of each recent term up to `last_index`, oldest first.
+    """Return the first entry of each recent term, oldest first, up to `last_index`.
 
-    `entries` is the in-memory log. `older` supplies the terms that were compacted out of that log.
+    Terms that are no longer in the in-memory log (`entries`) are taken from `older`.
     """
     first = entries[0]
     known = [start for start in older if start.log_index <= first.log_index]
-    # The list of terms must have no gaps, so discard the older terms if one is missing.
+    # If a term is missing from the list, discard all earlier terms, so that the list has no gaps.
     if not known or known[-1].term != first.term:
         known = [TermStart(FIRST_INDEX, 0, 0)] if first.log_index == FIRST_INDEX else []
     at = 0
@@ -267,7 +267,6 @@ def first_difference(
 
 
 def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
-    """Return the checksum of a term's second entry; 0 if that entry is missing or uncommitted."""
     if at + 1 >= len(entries):
         return 0
     behind = entries[at + 1]
@@ -286,11 +285,11 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 
 
 _RECENT_SHARE: Final = 16
-"""Size of the in-memory cache of recent commands, as a divisor of `Flow.log_tail_bytes`. Only a
-lagging follower needs older commands, which are read from disk.
+"""The in-memory cache of recent commands holds 1/16 of `Flow.log_tail_bytes`. Older commands are
+read from disk when a lagging follower needs them.
 """
 _STEPS: Final = 16
-"""The commands in memory are evicted oldest first, in this many batches of similar size."""
+"""The command cache is divided into this many batches, and the oldest batch is evicted first."""
 _EVICT_MAX: Final = 1_000
 """Maximum number of commands evicted from memory at once, which takes half a millisecond."""
 _REWRITE_MAX: Final = 10_000
@@ -327,9 +326,9 @@ class Journal:
         self.entries = state.entries or [Entry(NO_OP, FIRST_INDEX, 0)]
         """The log entries; an entry's command is empty if it was evicted from memory."""
         self._sequences = state.sequences or [0]
-        self._sizes = array("I")  # sizes of the old commands, which may have been evicted
-        self._checksums = array("I")  # checksums of the old commands, which may have been evicted
-        self._recent = 0  # position in the entry list from which all commands are in memory
+        self._sizes = array("I")  # size of each old command, kept after its eviction from memory
+        self._checksums = array("I")  # checksum of each old command, kept after its eviction
+        self._recent = 0  # no command at or after this list position has been evicted
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
         self._steps: deque[int] = deque()  # last log index of each batch of commands to evict
         self._step_bytes = recent_bytes // _STEPS
@@ -341,12 +340,14 @@ class Journal:
         self.durable_sequence = log.sequence
         self.durable_index = self.entries[-1].log_index
         self.commit = self.getRaftCommitIndex()
-        """The commit index. If it were in the WAL, it could become durable before its entries."""
+        """The commit index. It is not stored in the write-ahead log, because it could then become
+        durable before the entries that it covers.
+        """
         self._applied = applied
         self._on_add = on_add
         self.on_cut: Callable[[int], None] | None = None
         self.older_starts = older_starts
-        """The first entry of each earlier term, remembered after the entry was trimmed."""
+        """The start index of each term whose first entry has been trimmed from the log."""
         self._adopting = False
         log.preamble = self._preamble
 
@@ -383,11 +384,11 @@ class Journal:
         raise JournalError(f"PySyncObj unexpectedly tried to compact the log at position {at}")
 
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
-        """Return one log entry, or the leading entries of a slice up to a size limit.
+        """Return one log entry, or a slice of entries that is truncated to a size limit.
 
-        A short result is safe, because PySyncObj asks again for the remaining entries. However,
-        PySyncObj also uses an open-ended slice to decide whether to truncate the log, so such a
-        slice always returns at least two entries if they exist.
+        Truncating is safe, because PySyncObj asks again for the rest. An open-ended slice is never
+        truncated to fewer than two entries, because PySyncObj uses its length to decide whether to
+        delete entries from the log.
 
         An entry that was evicted from memory has an empty command; `with_commands` reloads it.
         """
@@ -416,7 +417,7 @@ class Journal:
         self.commit = index
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (SyncObj's name)
-        """Return the log's initial index, because a restarted node relearns the commit index."""
+        """Return the commit index for PySyncObj to start with. The real one is learned later."""
         return FIRST_INDEX if self._distrust_stored_commit else self.last_index
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
@@ -488,7 +489,7 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Record that this node rejoined and must not vote this term; return the WAL position."""
+        """Record that this rejoined node must not vote this term; return the record's number."""
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
@@ -510,8 +511,8 @@ class Journal:
                 "restore the complete data directory, or start the node with --rejoin",
             )
         if term > self.vote.term:
-            # The snapshot's term is newer than the stored term, so a crash lost the term record. It
-            # is safe to restore the term with no vote, because votes are sent only after fsync.
+            # A crash lost the WAL record of the snapshot's term, so restore that term with no vote.
+            # No vote can have been sent in that term, because votes are sent only after an fsync.
             self._set_vote(Vote(term, None, spent=False, rejoined=self.vote.rejoined))
         self.reset(index, term)
 
@@ -521,11 +522,11 @@ class Journal:
         self.entries = [Entry(NO_OP, index, term)]
         self._sequences = [sequence]
         self._sizes, self._checksums, self._recent = array("I"), array("I"), 0
-        self.durable_index = 0  # raised again after the next fsync
+        self.durable_index = 0  # the next fsync sets the real value
 
     @contextmanager
     def adopting(self) -> Iterator[None]:
-        """Ignore PySyncObj's log changes while it loads a snapshot, as the log is already reset."""
+        """Ignore PySyncObj's log changes during a snapshot load: kvraft resets the log itself."""
         self._adopting = True
         try:
             yield
@@ -542,7 +543,7 @@ class Journal:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
             self._recent = len(self._sizes)
-        # A repair may have rewritten the log. Keep all old records until the new ones are durable.
+        # If a repair has rewritten the log, keep the old records until their copies are durable.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
     def bytes_behind(self, index: int) -> int:
@@ -568,8 +569,8 @@ class Journal:
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
-            # Two kinds of entries stay in memory: the first entry, which has no record on disk, and
-            # the second entry of each term, which is used to detect diverged logs.
+            # Never evict the log's first entry, because it has no record on disk. Also keep the
+            # second entry of each term, because its checksum is needed to detect diverged logs.
             if at and entries[at - 1].term == entries[max(at - 2, 0)].term:
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
@@ -586,11 +587,11 @@ class Journal:
         return first
 
     def detach(self, index: int, sequence: int) -> bool:
-        """Prepare for deleting the write-ahead log records that are numbered below `sequence`.
+        """Make the write-ahead log records below `sequence` obsolete, so they can be deleted.
 
-        Trim the log up to the snapshot at `index`, and rewrite the remaining entries if necessary.
-        Return False and change nothing if those entries are too many or are not in memory. The
-        caller must then take a newer snapshot.
+        The entries up to the snapshot at `index` are dropped. If later entries are stored in those
+        records, they are written again as new records. If they are too many or are not in memory,
+        nothing changes and the result is False; the caller must then take a newer snapshot.
         """
         at = index - self.first_index
         if self._sequences[at] >= sequence:
@@ -650,7 +651,7 @@ class Writer(Protocol):
         """Write and fsync the buffered log records."""
 
     def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
-        """Run `fn` on a worker thread, in order, and then `done(result)` on the event loop."""
+        """Queue `fn` for the worker thread, and pass its result to `done` on the event loop."""
 
 
 class QueuedSnapshot:
@@ -663,7 +664,7 @@ class QueuedSnapshot:
         writer.submit(lambda: self._create(store, index, term), lambda _: None)
 
     def _create(self, store: SnapshotStore, index: int, term: int) -> None:
-        # Set `_file` on the writer thread, because the queued writes that follow use it at once.
+        # This runs on the writer thread, so that the file is set before the first queued write.
         self._file = store.create(index, term, b"")
 
     def write(self, block: bytes) -> None:
@@ -724,7 +725,7 @@ class NodeDisk:
         self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
 
     def scrub(self, done: Callable[[Damage | Progress], None], *, anew: bool) -> None:
-        """Verify the checksums of the next part of the node's files, or start over if `anew`."""
+        """Verify the checksums of the next chunk on disk. `anew` restarts at the first file."""
         self._writer.submit(lambda: self._scrubber.step(anew=anew), done)
 
     def keep_committed(self, committed: Committed) -> None:

@@ -1,12 +1,11 @@
-"""The adapter around PySyncObj; no other module imports that library.
+"""The adapter for the PySyncObj Raft library, which no other module imports.
 
-SyncObj implements nextIndex and matchIndex, the commit rule, vote granting and the apply loop. It
-is driven only through its extension points (`transport=`, the journal, `doTick`), never through
-name-mangled members. `test_pysyncobj_contract.py` tests the behaviour that kvraft relies on, and
-`check_version` accepts only the tested version.
+PySyncObj implements nextIndex and matchIndex, the commit rule, vote granting and the apply loop.
+kvraft uses only the library's extension points, never its name-mangled members. Only the tested
+version is accepted, and `test_pysyncobj_contract.py` checks the behaviour that kvraft relies on.
 
-SyncObj reads the module globals `monotonicTime` and `random`, which the simulator replaces. They
-affect no election in production, because SyncObj's own timeouts are effectively infinite.
+The simulator replaces the library's clock and random numbers. In production, these do not affect
+elections, because kvraft sets the library's timeouts to effectively infinite values.
 """
 
 import hashlib
@@ -117,7 +116,7 @@ class NoPoller:
 
 @cache  # cached, because the simulator starts nodes often and the result cannot change
 def check_version(source: Path | None = None, version: str = VERSION) -> None:
-    """Raise UntestedLibraryError unless PySyncObj is byte for byte the tested version."""
+    """Raise UntestedLibraryError if PySyncObj's version or checksum is not the tested one."""
     path = source or Path(library.__file__)
     digest = hashlib.sha256(path.read_bytes()).hexdigest()
     if version != TESTED_VERSION or digest != TESTED_SHA256:
@@ -154,9 +153,8 @@ class SyncObjNode:
         self._send_pause = timing.tick_ms / 1000
         self._poll_interval_s = timing.heartbeat_ms / 1000
         self.pressing = False
-        """Whether SyncObj has an election to win or entries to commit in its next tick."""
+        """Whether PySyncObj must run soon, to count votes or to commit entries."""
         self._commands = False
-        # `_moved`: a peer's next index changed. `_sending`: PySyncObj may have entries to send.
         self._moved = self._sending = False
         self._send_until = self._poll_at = 0.0
         self._machine = self._build(name, on_entry)
@@ -233,21 +231,21 @@ class SyncObjNode:
         commands, self._commands = self._commands, False
         begun = library.monotonicTime() if commands else 0.0
         self.pressing = False
-        # PySyncObj sends new commands immediately only if batching is off. When there are no new
-        # commands, batching stays on, because PySyncObj then uses less CPU time.
+        # Turn PySyncObj's batching off while there are new commands, so that it sends them at once.
+        # At all other times, leave batching on, because it saves CPU time.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
-        # PySyncObj limits the time that it spends on appending commands. After a long tick, its
-        # queue may therefore still contain commands.
+        # PySyncObj stops appending commands when a tick takes too long. In that case, some commands
+        # may still be queued, so run it again.
         if commands and library.monotonicTime() - begun >= self._send_pause:
             self._commands = True
 
     def tick_if_needed(self, now: float) -> bool:
         """Run PySyncObj if it has work; return whether committed entries remain to be applied.
 
-        PySyncObj has work if there are new commands, votes, or entries to commit or apply. On a
-        leader, it also runs once per heartbeat interval. When a follower's next index changes,
-        PySyncObj runs on every call until its send timer has fired.
+        Work means new commands, votes, or entries to commit or apply. A leader also runs PySyncObj
+        once per heartbeat interval, and on every call for a short time after a follower's next
+        index has changed.
         """
         leads = self.state == LEADER
         if leads and self._moved:
@@ -365,8 +363,8 @@ class SyncObjNode:
     def load(self, index: int, term: int, commit: int = 0) -> bool:
         """Tell PySyncObj that a snapshot up to (index, term) is loaded; return True on success.
 
-        The caller must first call `Journal.align` or `Journal.reset` for this snapshot. PySyncObj's
-        commit index becomes the higher of `index` and `commit`.
+        Call `Journal.align` or `Journal.reset` first. PySyncObj's commit index is set to
+        `max(index, commit)`.
         """
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}
@@ -385,7 +383,7 @@ def _configuration(timing: Timing, on_state: Callable[[int, int], None]) -> Sync
         autoTick=False,
         appendEntriesUseBatch=True,  # switched off temporarily to send new commands at once
         appendEntriesPeriod=timing.tick_ms / 1000,  # interval between checks for entries to send
-        appendEntriesBatchSizeBytes=_UNLIMITED,  # SyncObj splits large entries incorrectly
+        appendEntriesBatchSizeBytes=_UNLIMITED,  # avoids a PySyncObj bug in splitting entries
         raftMinTimeout=_NEVER_S,  # the `Elections` class decides when to campaign
         raftMaxTimeout=2 * _NEVER_S,
         connectionTimeout=3 * _NEVER_S,

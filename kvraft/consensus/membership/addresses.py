@@ -28,7 +28,7 @@ class AddressBook:
     """Chooses the address to dial for each peer; after a failed dial, it tries the next address."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before` holds the configured peer addresses from before this node's address changed."""
+        """`before` holds the peer addresses that were configured before this node moved."""
         self._before = before
         self._name = name
         self._settings = settings
@@ -82,8 +82,8 @@ class AddressBook:
     def is_elsewhere(self) -> bool:
         """Return whether this node and at least half its peers are configured with new addresses.
 
-        If so, either the whole cluster has moved, or these nodes are copies that must not contact
-        the original cluster. In both cases, the addresses stored in the log must not be dialled.
+        This happens when a cluster has moved or has been cloned. The old addresses in the log must
+        then not be dialled, because a clone would reach the original cluster.
         """
         settings, recorded = self._settings, self.recorded
         if not settings.own or recorded.get(self._name) in (None, "", settings.own):

@@ -1,8 +1,8 @@
 """Decides when a node with an empty data directory may cast its first vote in a new cluster.
 
-The node must have connected to every member, and no member may hold existing data. Before voting,
-the node stores the IDs of all members' data directories. To resume an interrupted bootstrap, a node
-may also vote if another member has already stored this node's ID.
+Normally, the node must have connected to all members and found that none has existing data. It
+stores the IDs of their data directories before it votes. If a bootstrap was interrupted, it is
+enough that another member has already stored this node's ID.
 """
 
 from collections.abc import Collection, Mapping
@@ -26,12 +26,12 @@ class BootstrapCheck:
         self._shared = shared
         self._links = links
         self.stranger: Hello | None = None
-        """Latest handshake of an unknown node that has data and lists this node as a member."""
+        """The latest handshake from an unknown cluster that lists this node as a member."""
 
     def members(self, mine: Hello, without: Collection[str] | None = None) -> InitialMembers | None:
         """Return the initial members of the new cluster, or None if it cannot bootstrap yet.
 
-        `without` names the members that an operator has chosen not to wait for.
+        An operator can force the bootstrap to go ahead without the members listed in `without`.
         """
         heard = self._heard()
         for hello in heard.values():

@@ -1,7 +1,7 @@
-"""The effective configuration: the newest in the log, committed or not (Raft thesis 4.1).
+"""Tracks the cluster configuration that is in effect.
 
-Configurations are stored only in the log and the state machine. If an entry is overwritten, or is
-dropped when a snapshot is installed, its configuration no longer applies.
+As in Raft thesis 4.1, this is the newest configuration in the log, whether committed or not. If its
+log entry is overwritten or discarded, the configuration no longer applies.
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,7 +37,7 @@ class Configurations:
         self.listed: Mapping[str, Listed] = {}
         """The newest details, such as the address, that the log has for each member."""
         self.names = shared.configuration.members
-        """All members of the applied configuration and of the pending configurations in the log."""
+        """The names of all members in the applied configuration or any unapplied one."""
 
     @property
     def applied(self) -> Configuration:
@@ -46,11 +46,11 @@ class Configurations:
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the log ever had a configuration entry; if not, `--peers` names the members."""
+        """Whether the membership has ever been set by a log entry, rather than by `--peers`."""
         return self._was_recorded or bool(self.unapplied)
 
     def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:
-        """Track any configuration in a new log entry; return whether the unapplied ones changed."""
+        """Process a new log entry; return whether the pending configurations have changed."""
         before = self.unapplied
         self.unapplied = [each for each in before if each.log_index < entry.log_index]
         if members:

@@ -1,7 +1,7 @@
-"""The member table, which maps each node name to the ID of its disk (data directory).
+"""The member table, which maps each node name to the ID of its data directory (its disk ID).
 
-A node counts toward a quorum only if it runs on the listed disk. The table is stored in the
-write-ahead log. The node metadata has a copy from the bootstrap or the last disk ID rotation.
+A node counts toward a quorum only if its disk ID matches the table. The table is stored in the
+write-ahead log. It is also copied to the node's metadata at bootstrap and when the IDs are rotated.
 """
 
 from collections.abc import Mapping
@@ -22,20 +22,20 @@ class DiskTable:
         self._local = local
         self._unapplied: list[tuple[Entry, Mapping[str, int]]] = []
         self.replayed: Mapping[str, int] = {}
-        """The members' disk IDs in the state machine; they may be outdated during log replay."""
+        """The members' disk IDs in the state machine, which are outdated during log replay."""
         cluster_id, metadata = local.identity.cluster_id, local.identity.metadata
-        if metadata.members_index > self.stored.index:  # a crash lost the newer WAL record
+        if metadata.members_index > self.stored.index:  # the WAL lost the change in a crash
             disks = {name: disk_id for name, disk_id in metadata.members.items() if disk_id}
             shared.journal.set_members(Members(cluster_id, metadata.members_index, disks))
 
     @property
     def stored(self) -> Members:
-        """The members' disk IDs as stored on disk, as of the last change that was applied."""
+        """The members' data directory IDs, as last applied and written to the WAL."""
         return self._shared.journal.members
 
     @property
     def initial(self) -> Mapping[str, int]:
-        """The members' disk IDs recorded at bootstrap, used until the log has such IDs."""
+        """The data directory IDs saved at bootstrap, used until the log provides the IDs."""
         return self._local.identity.metadata.members
 
     @property
@@ -54,7 +54,7 @@ class DiskTable:
 
     @property
     def excludes_own_disk(self) -> bool:
-        """Whether the cluster has registered disk IDs, but not this node's disk ID."""
+        """Whether the cluster has registered its members' disks, but not this node's disk."""
         disks = self.stored.disks
         return bool(disks) and disks.get(self._shared.name) != self._local.identity.disk_id
 
@@ -64,22 +64,22 @@ class DiskTable:
         return {name: disks.get(name, 0) for name in (self._shared.name, *self._shared.peers)}
 
     def newest_id(self, disk_id: int) -> int:
-        """Return the announced replacement for `disk_id`, or `disk_id` itself if there is none."""
+        """Return the new ID that a member announced to replace `disk_id`, or else `disk_id`."""
         for known, following in self._local.identity.metadata.successors:
             if known == disk_id:
                 return following
         return disk_id
 
     def set_initial(self, disks: Mapping[str, int], origin: int) -> None:
-        """Store the initial members, and the digest of the backup that the cluster starts from."""
+        """Store the initial members, and the checksum of the restored backup (0 if none)."""
         metadata = self._local.identity.metadata
         self._local.save_metadata(replace(metadata, members=disks, origin=origin))
 
     def on_add(self, entry: Entry, disks: Mapping[str, int]) -> None:
-        """Use a member's new disk ID as soon as it is in the log, even uncommitted (thesis 4.1).
+        """Use a member's new disk ID as soon as its entry is appended (Raft thesis 4.1).
 
-        The entry may already be committed without this node knowing. A process may still be running
-        on the member's old disk, and its votes and acks must no longer count toward a quorum.
+        Waiting for the commit would be unsafe, because this node may learn of it late. Until then,
+        it would still count votes and acks from a process that runs on the member's old disk.
         """
         if disks and entry.log_index > self.stored.index:
             self._unapplied = [*filter(self._is_ahead, self._unapplied), (entry, disks)]
@@ -87,8 +87,7 @@ class DiskTable:
     def apply(self, table: Members) -> bool:
         """Store the members' disk IDs from the state machine; return whether they changed.
 
-        The cluster ID reaches the disk first, so that a crash never leaves the members' disk IDs
-        without their cluster ID.
+        The cluster ID is saved first, so that after a crash the disk IDs never exist without it.
         """
         old, local = self.stored, self._local
         self.replayed = table.disks
@@ -105,7 +104,7 @@ class DiskTable:
         return True
 
     def note_next_id(self, peer: str, disk_id: int) -> None:
-        """Store a member's new disk ID, which distinguishes the member from copies of its disk."""
+        """Store a member's new disk ID, so that copies with the old ID can be recognised."""
         known, metadata = self.current.get(peer, 0), self._local.identity.metadata
         is_news = known not in (0, disk_id) and self.newest_id(known) != disk_id
         if is_news and self._shared.switches.know_successors:
@@ -121,8 +120,8 @@ class DiskTable:
     def finish_rotation(self, table: Members) -> None:
         """Switch to this node's new disk ID once the cluster has registered that ID.
 
-        The other members' new IDs are saved too, because the log entry that contains them may not
-        have arrived yet. After a crash, the node needs them to reject copies of the members' disks.
+        Also save the other members' new IDs, because this node's log may not contain them yet.
+        After a crash, the node needs those IDs to reject peers that run on copied disks.
         """
         old = self._local.identity.metadata
         if old.next_disk_id and table.disks.get(self._shared.name) == old.next_disk_id:

@@ -6,10 +6,10 @@ from kvraft.consensus.interface import Committed, Hello, TermStart
 from kvraft.consensus.log.journal import JournalError, Members, first_difference
 from kvraft.consensus.shared import Shared
 
-# kvraft saves the commit index to disk, because PySyncObj forgets it at a restart. At startup, the
-# log is applied up to that index, so even an isolated node serves all writes that it had applied.
-# That part of the log is never overwritten. This protects acknowledged writes from a leader with a
-# diverged log, such as a leader elected by nodes that run on old copies of their data directories.
+# PySyncObj forgets the commit index at a restart, so kvraft saves it to disk. This has two uses:
+# - At startup, the node applies its log up to that index, even if it cannot reach a leader.
+# - The node never overwrites its log up to that index. This protects acknowledged writes from a
+#   leader that was elected by nodes running on old copies of their data directories.
 
 
 class CommittedHistory:
@@ -24,9 +24,10 @@ class CommittedHistory:
         self._keep_at = 0.0
 
     def _newer(self, kept: Committed | None) -> Committed | None:
-        """Return the newer of two committed entries: `kept` and the last applied disk ID change.
+        """Return the newest entry that is known to be committed.
 
-        `kept` may be outdated, because the commit index file is written lazily and is not fsynced.
+        The saved commit index (`kept`) can lag, because its file is written without fsync. The
+        entry of the last applied disk ID change is used if it is newer.
         """
         journal = self._shared.journal
         index = journal.members.index
@@ -115,8 +116,8 @@ class CommittedHistory:
     def is_old(self, hello: Hello, members: Members) -> bool:
         """Return whether this node may be running on an old copy of its data directory.
 
-        This is suspected if the peer has applied a newer change to the members' disk IDs, and the
-        two logs diverge after the last such change that this node has applied.
+        The signs are that this node has missed a change to the members' disk IDs, and that its log
+        diverges from the peer's log after the last change that it did see.
         """
         parted = self._divergence_index(hello)
         return parted is not None and members.index < parted and hello.members_index > members.index
@@ -144,14 +145,12 @@ class CommittedHistory:
         return first_difference(self._shared.journal.term_starts(common), hello.term_starts, common)
 
     def _leads_without(self, theirs: Committed) -> bool:
-        """Return whether this node is leader although it lacks an entry that a peer committed."""
         shared, index = self._shared, theirs.log_index
         if not shared.syncobj.is_leader or shared.term < theirs.known_in:
             return False
         return index >= shared.journal.first_index and shared.journal.term_at(index) != theirs.term
 
     def _learn(self, starts: Sequence[TermStart]) -> None:
-        """Copy the start indexes of old terms from a peer, if a snapshot install erased ours."""
         journal = self._shared.journal
         if journal.term_starts(journal.first_index):
             return

@@ -14,7 +14,7 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
 _DISPUTES: Final = (Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
-"""If any peer refuses this process with one of these codes, it stops voting and replicating."""
+"""Handshake errors that make this node stop voting and replicating when a peer returns them."""
 _PINGS_SINCE: Final = 4
 """The first cluster version that supports pings. Older nodes close the connection on a ping."""
 
@@ -29,16 +29,16 @@ class Handshake:
         self._links = links
         self._membership = membership
         self._rotation = rotation
-        self._distrusted: dict[int, Problem] = {}  # reason to refuse a process, by its boot ID
+        self._distrusted: dict[int, Problem] = {}  # why each banned boot ID is refused
         self._replacing: set[int] = set()
         """Boot IDs of the peers that have offered a snapshot to replace this node's log."""
         self._outdated: dict[str, Problem] = {}  # members refused for running an old release
-        self._reached_id = 0  # cluster ID of the first peer with data that this node connected to
+        self._reached_id = 0  # the first nonzero cluster ID that this node saw when dialling a peer
 
     def is_of_cluster(self, hello: Hello) -> bool:
         """Return whether the sender of a handshake belongs to this node's cluster.
 
-        A node with no data yet uses the cluster ID of the first peer with data that it dialled.
+        A node that has no cluster ID yet assumes that it belongs to the first cluster it reached.
         """
         cluster_id = self._membership.local.identity.cluster_id or self._reached_id
         return hello.cluster_id == cluster_id != 0
@@ -128,9 +128,9 @@ class Handshake:
         self._links.send(peer, Pong(self._shared.term, message.rival))
 
     def on_pong(self, peer: str, message: Pong) -> None:
-        """Handle the response to a ping that was sent because a second process uses a peer's name.
+        """Handle a ping response, which proves that two live processes use the peer's name.
 
-        Both processes are alive. If the second runs on a copy of the peer's disk, rotate disk IDs.
+        If the second process runs on a copy of the peer's data directory, start a disk ID rotation.
         """
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
@@ -142,7 +142,7 @@ class Handshake:
     def distrust(self, peer: str, acknowledged: int) -> None:
         """Refuse further connections from a follower that has lost entries it had acknowledged.
 
-        The ban covers only this process, which may be running on an old copy of an intact disk.
+        Only this process is banned, because it may be a stale clone of a member that is healthy.
         """
         hello = self._links[peer].hello
         assert hello is not None, f"{peer} has responded, so its HELLO is known"
@@ -157,7 +157,7 @@ class Handshake:
     def may_replace(self, peer: str) -> bool:
         """Return whether this peer's snapshot may replace the entries committed on this node.
 
-        If the commit index in the peer's handshake is too old to tell, reconnect to get a new one.
+        The check uses the peer's handshake. If the handshake is outdated, reconnect to refresh it.
         """
         history, hello = self._membership.committed_history, self._links[peer].hello
         if hello is None:
@@ -183,14 +183,14 @@ class Handshake:
     def refused_by(self, peer: str, reason: Problem | None) -> None:
         """Record why a peer refused our connection; `reason` is None if the peer gave no reason.
 
-        If an earlier refusal has suspended this node, a `reason` of None does not clear it.
+        A refusal without a reason never overwrites an earlier refusal that suspended this node.
         """
         before = self._links[peer].refusal
         if reason is not None or (before is not None and before.code not in _DISPUTES):
             self._set_refusal(peer, reason)
 
     def accepted_by(self, peer: str) -> None:
-        """Forget that a peer refused this node, after it accepts a connection or is dropped."""
+        """Clear a peer's refusal, because the peer has accepted this node or was removed."""
         self._set_refusal(peer, None)
 
     def _set_refusal(self, peer: str, reason: Problem | None) -> None:

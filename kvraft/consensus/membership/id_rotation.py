@@ -1,13 +1,12 @@
-"""Disk ID rotation: gives all members new disk IDs when a copy of a data directory is found in use.
+"""Disk ID rotation, which locks copies of data directories out of the cluster.
 
-A disk ID identifies a data directory, so a copy has the same ID as the original. To exclude copies,
-each member generates, stores and announces a new random ID. The leader then registers the new IDs
-of all reachable members in one log entry. Until then, members use both IDs. Afterwards, no copy has
-a registered ID, even if all nodes restart.
+Each data directory has a disk ID, which its copies share. When a running copy is detected, each
+member generates, stores and announces a new random ID. The leader registers the new IDs in one log
+entry. Members use both IDs until that entry is applied, and afterwards only the new ID is valid.
 
-An unreachable member cannot announce a new ID, so the same entry unregisters its disk. Otherwise
-that member and its copy could each vote in a different majority. The first of the two to receive
-the entry generates a new ID and rejoins, and the other is refused.
+If a member is unreachable, the same entry revokes its old ID. Otherwise the member and its copy
+could vote in two different majorities. Whichever of them receives the entry first generates a new
+ID and rejoins the cluster, and the other is refused.
 """
 
 from collections.abc import Mapping
@@ -27,7 +26,7 @@ NO_DISK: Final = 0
 
 
 class DiskIdRotation:
-    """Replaces the ID of this node's data directory. On the leader, also proposes the new IDs."""
+    """Gives this node's data directory a new ID. The leader also proposes all members' new IDs."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -43,7 +42,7 @@ class DiskIdRotation:
         return self._since is not None
 
     def is_running(self, now: float) -> bool:
-        """Return whether this node is replacing its disk ID, and the attempt has not timed out."""
+        """Return whether a disk ID rotation is in progress and has not timed out."""
         return now < self._runs_until and bool(self._local.identity.next_disk_id)
 
     @property
@@ -55,7 +54,7 @@ class DiskIdRotation:
         return is_supported and not self.pending and membership.permissions.may_vote
 
     def start(self) -> None:
-        """Start a disk ID rotation if possible, because a copy of a member's disk is in use."""
+        """Start a disk ID rotation if possible. Called when a copied disk is detected."""
         if not self.may_start:
             return
         self._draw()
@@ -65,7 +64,7 @@ class DiskIdRotation:
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
         """Record the new disk ID that a member announced, and start this node's own rotation."""
-        counts = self._membership.counts(peer)  # must be read before the disk ID changes
+        counts = self._membership.counts(peer)  # call this first: the next line changes its result
         self._links.note_next_disk(peer, message.disk_id)
         table = self._membership.disks
         if table.stored.disks.get(peer) == message.disk_id:
@@ -76,9 +75,9 @@ class DiskIdRotation:
             self.start()
 
     def table_changes(self, disks: Mapping[str, int], index: int) -> None:
-        """Generate a new disk ID if the cluster has unregistered this node's current disk ID.
+        """Generate a new disk ID if the cluster has revoked this node's current ID.
 
-        The node must not rejoin with an old ID, because a copy of its disk may have the same ID.
+        Rejoining with the old ID would be unsafe, because a copy of this disk may also have it.
         """
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
@@ -101,7 +100,7 @@ class DiskIdRotation:
             self._links.send(peer, NextDisk(self._shared.term, self._local.identity.next_disk_id))
 
     def poll(self, now: float, *, leading: bool) -> None:
-        """Propose the new disk IDs, once every reachable member has announced its own."""
+        """Propose the new disk IDs once all reachable members have announced theirs."""
         membership, links, shared = self._membership, self._links, self._shared
         if not self._local.identity.next_disk_id:  # the new ID is registered: the rotation is done
             self._since = None
@@ -112,7 +111,7 @@ class DiskIdRotation:
             self._told_at = now
             self._announce()
         if not leading or now - self._proposed_at <= limit_s or membership.disks.is_changing:
-            return  # do not overlap another disk ID change, which a rejoining node needs to vote
+            return  # wait for pending disk ID changes, as a rejoining node needs them to vote
         disks = {shared.name: self._local.identity.next_disk_id}
         for peer in shared.peers:
             link = links[peer]

@@ -9,12 +9,12 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 
 ROTATED_BITS: Final = 32
-"""Number of low bits that change when a disk gets a new ID. The high bits never change."""
+"""A disk ID rotation replaces this many low bits of the ID, and keeps the high bits."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The IDs, settings and stored metadata of this node's data directory and process."""
+    """This node's identity: its disk, boot and cluster IDs, settings and stored metadata."""
 
     disk_id: int
     boot_id: int
@@ -33,7 +33,7 @@ class NodeIdentity:
     committed: Committed | None = None
     """The newest committed entry that is recorded on this disk."""
     term_starts: Sequence[TermStart] = ()
-    """The first entry of each recent term, including terms already trimmed from the log."""
+    """The log index at which each recent term starts, even if that entry has been trimmed."""
     next_disk_id: int = 0
     """The ID that this node's disk will have after the pending disk ID rotation; 0 if none."""
     addresses: Addresses = field(default_factory=Addresses)
@@ -83,5 +83,5 @@ class LocalNode:
 
 
 def family(disk_id: int) -> int:
-    """Return the high bits of a disk ID, which ID rotation never changes and all copies share."""
+    """Return the high bits of a disk ID, which stay the same when the ID is rotated."""
     return disk_id >> ROTATED_BITS

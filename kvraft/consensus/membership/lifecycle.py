@@ -1,8 +1,8 @@
 """Drives a node's membership state machine, and decides which peers count toward a quorum.
 
-A new node, or a node with a new disk, does not count toward a quorum at first. It asks the leader
-to register its disk, and becomes active once the registration is committed and its own log is
-durable. It cannot vote until the next term, because it may already have voted with its old disk.
+A node with a new data directory must first ask the leader to register the directory's ID. The node
+counts toward quorums once that ID is committed and the node's own log is durable. It votes only
+from the next term on, because it may have voted in this term before it lost its old directory.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -44,8 +44,9 @@ class Membership:
         self.local = local = LocalNode(identity, directory)
         self.cluster = ClusterName(identity.cluster_name, directory.save_name)
         self.cluster_version = 0
-        """The version of the log's command format in use. Every member must support it."""
-        # Create `CommittedHistory` first: `DiskTable` may restore an index that is not in the log.
+        """The command format version used in the cluster's log. All members must support it."""
+        # Create `CommittedHistory` before `DiskTable`. The latter can restore a log index that is
+        # missing from the log, and that index must not be taken for the commit index.
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
@@ -54,12 +55,12 @@ class Membership:
             shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
         self._greet_at, self._asked_at = float("inf"), float("-inf")
-        self._voter_from = 0  # this node may vote once the WAL is durable up to this record
+        self._voter_from = 0  # this node may vote once this WAL sequence number is durable
         self._is_disputed = False
         self._ends_at = 0.0  # time at which to exit after detecting diverged logs
         self._suspects: dict[int, int] = {}
-        """The disk IDs of followers that lost acknowledged entries. Each value is the boot ID of
-        the follower process whose log has since passed verification, or 0 if none has.
+        """Maps the disk ID of each follower that lost acknowledged entries to a boot ID. The boot
+        ID is 0 until the follower's log is verified, and then identifies the verified process.
         """
         for entry in shared.journal.entries:
             self._read_entry(entry)
@@ -98,13 +99,13 @@ class Membership:
 
     @property
     def unsettled(self) -> bool:
-        """Whether this node is not yet fully active, or some voter has no registered disk."""
+        """Whether this node is not active yet, or any voter lacks a registered disk ID."""
         is_active = self.state is State.ACTIVE and self.local.identity.cluster_id
         return not is_active or bool(self.diagnostics.diskless_voters)
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether the cluster is being restored from a backup that this node does not have."""
+        """Whether the cluster was bootstrapped from a backup whose data this node still lacks."""
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
@@ -150,8 +151,8 @@ class Membership:
         if hello is None:
             return False
         if disks:
-            # A rejoining peer is counted as soon as its new disk ID is registered. This is not too
-            # early, because the peer sends no votes or acks until it has finished rejoining.
+            # It is safe to count a rejoining peer as soon as its new disk ID is registered, because
+            # the peer sends no votes or acks until it has finished rejoining.
             boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
             known = disks.get(peer, 0)
             return boot_id == hello.boot_id and (
@@ -160,28 +161,28 @@ class Membership:
         if hello.rejoining:
             return False
         if not hello.cluster_id and self.disks.initial.get(peer) == hello.disk_id:
-            return True  # an initial member that has not applied the bootstrap entry yet
+            return True  # the peer is an initial member that has not learned the cluster ID yet
         return self.local.identity.cluster_id in (0, hello.cluster_id)
 
     def _is_successor(self, hello: Hello, known: int) -> bool:
-        """Return whether a member has a new disk ID from a log entry that this node has not seen.
+        """Return whether a member's disk ID was rotated by a log entry that this node lacks.
 
-        Such a member must count toward a quorum, or the cluster might be unable to elect a leader.
+        Such a member must still count toward a quorum, or elections could become impossible.
         """
         is_newer = hello.members_index > self.disks.stored.index
         return is_newer and family(hello.disk_id) == family(known) != 0
 
     def may_lead(self, peer: str) -> bool:
-        """Return whether this peer may be our leader, even if we do not know its disk ID yet."""
+        """Return whether to accept this peer as leader. Its disk ID need not be known yet."""
         if self.counts(peer) or self.local.identity.cluster_id == 0 or self._is_of_cluster(peer):
             return True
         self._ask_again(peer)
         return False
 
     def may_stand(self, peer: str) -> bool:
-        """Return whether this node may vote for the peer (Raft thesis 4.1).
+        """Return whether this node is allowed to vote for the peer (Raft thesis 4.1).
 
-        The peer need not be a voter in this node's log, because that log may lack its promotion.
+        A peer that is not a known voter can qualify, because our log may lack its promotion.
         """
         if self.counts(peer):
             return True
@@ -206,17 +207,17 @@ class Membership:
             self._shared.runtime.reset(peer, "it was still rejoining at its last handshake")
 
     def suspect(self, disk_id: int) -> None:
-        """Exclude the follower with this disk ID from quorums until its log is verified."""
+        """Stop counting a follower toward quorums until its log has been verified."""
         self._suspects[disk_id] = 0
 
     def has_compared(self, peer: str) -> None:
-        """Record that the peer's log was verified to contain all entries that it acknowledged."""
+        """Record that the peer's log is verified: no entry that it acknowledged is missing."""
         hello = self._links[peer].hello
         if self._suspects and hello is not None and hello.disk_id in self._suspects:
             self._suspects[hello.disk_id] = hello.boot_id
 
     def is_behind(self, hello: Hello) -> bool:
-        """Return whether a peer's handshake shows that it has missed a change of our disk ID."""
+        """Return whether a peer's handshake still lists an earlier disk ID for this node."""
         known = hello.members.get(self._shared.name, 0)
         return known not in (0, self.local.identity.disk_id) and known in self.local.disk_ids
 
@@ -247,7 +248,7 @@ class Membership:
         is_at_home = addresses.get(self._shared.name) == settings.own
         given = settings.given if is_at_home else metadata.given
         noted = replace(metadata, addresses=addresses, given=given)
-        # Compare indexes, so that replaying old entries after a restart changes nothing.
+        # The index check skips old entries, which are replayed after a restart.
         if is_recorded and noted != metadata and index >= self.disks.stored.index:
             self.local.save_metadata(noted)
         self._transition(Event.MEMBERS_APPLIED)
@@ -267,7 +268,7 @@ class Membership:
             self._shared.runtime.leave()
 
     def _contradicted(self, reason: str) -> None:
-        """Stop voting because the logs diverged. Exit after a delay, so the peer detects it too."""
+        """Handle diverged logs: stop voting now, but delay the exit so that the peer notices."""
         if not self._ends_at:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
@@ -277,7 +278,7 @@ class Membership:
             )
 
     def stop_permanently(self, reason: str) -> NoReturn:
-        """Stop this node until an operator intervenes, as its data may be the only good copy."""
+        """Exit, and refuse to restart until an operator acts. The data may be irreplaceable."""
         self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
         self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
 
@@ -327,7 +328,7 @@ class Membership:
         )
 
     def _greet_again(self) -> None:
-        """Reconnect to all peers, because only a handshake can tell them the initial members."""
+        """Reconnect to all peers, because the initial member list is sent only in handshakes."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "reconnecting to announce the initial members")
@@ -347,11 +348,11 @@ class Membership:
             shared.runtime.event(text)
 
     def _ask_to_join(self, leader: str | None) -> None:
-        # This node may itself be the leader even though its disk is not registered.
+        # A node with an unregistered disk can be the leader. It sends no join request to itself.
         if leader is not None and leader != self._shared.name:
             identity = self.local.identity
             disk_id = identity.next_disk_id or identity.disk_id
             join = Join(self._shared.term, disk_id, identity.command_version)
-            # Send the join request only after the log is fsynced. Otherwise, after a crash, this
-            # node could generate another disk ID although the leader has registered this one.
+            # Fsync the log before sending the join request. Otherwise a crash could make this node
+            # generate a second disk ID after the leader has already registered the first.
             self._links.send_durable(leader, join)

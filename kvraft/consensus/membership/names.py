@@ -16,14 +16,14 @@ def is_node_name(name: str) -> bool:
 
 
 class ClusterName:
-    """The cluster name that all members have agreed on or, until then, this node's configured name.
+    """The cluster's name. Until all members agree on a name, this node's setting is used.
 
-    A missing name means "unknown", never "different": the name may not be configured on every node
+    An empty name never counts as a mismatch, because some nodes may not be configured with the name
     yet, and older versions do not support cluster names.
     """
 
     def __init__(self, name: str, save: Callable[[str], None]) -> None:
-        """`name` is the initial cluster name. `save` is a blocking call that stores a name."""
+        """Start with the given cluster name. `save` writes a name to disk, and blocks."""
         self.name = name
         self._save = save
         self._is_agreed = False

@@ -12,7 +12,7 @@ from kvraft.problems import Code, Problem
 
 
 class Challenge(Enum):
-    """Progress of the ping that checks if a connected peer is alive when a duplicate appears."""
+    """State of the liveness ping sent to a connected peer when a second process claims its name."""
 
     NONE = auto()
     PENDING = auto()
@@ -23,8 +23,8 @@ class Challenge(Enum):
 class Effect(Flag):
     """Actions that the caller performs in addition to accepting or refusing the connection."""
 
-    RECORD_HELLO = auto()  # save the handshake for the bootstrap checks, even if it is refused
-    RECORD_STRANGER = auto()  # an unknown cluster lists this node as a member
+    RECORD_HELLO = auto()  # remember the handshake, even a refused one, for bootstrapping
+    RECORD_STRANGER = auto()  # record that an unknown cluster lists this node as a member
     DIAL_JOIN = auto()
     CHALLENGE_HOLDER = auto()
     EVICT_HOLDER = auto()
@@ -56,18 +56,18 @@ class View:
 
     is_of_cluster: bool  # whether the peer belongs to this node's cluster
     is_listed: bool  # whether the peer is a member in the applied or a pending configuration
-    listed_since: int  # the log index at which a member with the peer's name was last added
+    listed_since: int  # the log index at which this node name was last added to the cluster
     expected_disk: int  # the disk ID that the peer must present; 0 if none is registered
     has_expected_disk: bool
     history_differs: bool
     own_history_is_old: bool  # whether this node may run on an old copy of its data directory
-    shows_history: bool  # whether the peer has proved that it has our newest committed entry
-    sends_snapshot: bool  # whether the peer wants to replace our committed log with a snapshot
-    distrust: Problem | None  # the reason to refuse a peer that lost acknowledged entries
+    shows_history: bool  # whether the peer's handshake proves it has our newest committed entry
+    sends_snapshot: bool  # whether the peer has offered a snapshot that would replace our log
+    distrust: Problem | None  # the refusal to send if the peer has lost acknowledged entries
 
-    previous: Hello | None  # handshake of the process that we last connected to under this name
+    previous: Hello | None  # the handshake received on our last outbound connection to this peer
     holder: Hello | None  # handshake of another process that is connected under the same name
-    holder_ignores_pings: bool  # whether the connected process is too old to support pings
+    holder_ignores_pings: bool  # whether the already connected peer's release lacks ping support
     challenge: Challenge
     is_rotating: bool  # whether a disk ID rotation has started recently
     may_rotate: bool  # whether this node can start a disk ID rotation
@@ -115,7 +115,7 @@ def _check_member(view: View, hello: Hello) -> Decision:
 
 
 def _was_removed(view: View, hello: Hello) -> bool:
-    """Return whether the peer considers itself a member, but was removed by a later log entry."""
+    """Return whether the peer was removed from the cluster but does not know it yet."""
     free_at = view.listed_since if view.is_listed else view.applied_index
     return (
         0 < hello.members_index <= free_at
@@ -166,7 +166,7 @@ def _check_cluster(own: Hello, hello: Hello) -> Problem | None:
 
 
 def check_disk(view: View, hello: Hello) -> Problem | None:
-    """Refuse a peer with an unknown disk ID, unless it is rejoining or has newer member data."""
+    """Refuse an unknown disk ID, unless the peer is rejoining or has a newer member table."""
     if not view.switches.disk_identity or view.has_expected_disk or hello.rejoining:
         return None
     name, mine = hello.name, view.own.name
@@ -178,22 +178,22 @@ def check_disk(view: View, hello: Hello) -> Problem | None:
     if same_cluster and (detail := detail or _history_fault(view, hello)):
         return Code.HISTORY_MISMATCH.of(node=name, peer=mine, detail=detail)
     if not view.expected_disk or (same_cluster and hello.members_index > view.own.members_index):
-        return None  # the peer's messages are accepted, but do not count towards a quorum
+        return None  # accept the peer, but do not count it toward a quorum
     if knows_another:
         return Code.FOREIGN_NODE.of(node=name, peer=mine)
     return Code.DISK_MISMATCH.of(node=name)
 
 
 def _history_fault(view: View, hello: Hello) -> str:
-    """Return why the log of a peer on an unregistered disk cannot be trusted, or "" if it can."""
     if not view.switches.compare_leader or not view.disks:
         return ""
     if view.own_history_is_old:
-        return ""  # our own data may be an old copy; if so, this node will stop itself
+        # Our own data may be the old copy, in which case this node will stop itself.
+        return ""
     if view.history_differs:
         return "has committed different entries"
-    # Trust the peer if another member lists the peer's disk ID as registered. Otherwise a node that
-    # was offline for many terms could never accept this peer as leader.
+    # Trust the peer if another member confirms the peer's disk ID. Without this rule, a node that
+    # was offline for many terms could never accept the peer as its leader.
     is_vouched_for = any(
         other.is_disk(view.disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
         for peer, other in view.hellos.items()
@@ -204,10 +204,10 @@ def _history_fault(view: View, hello: Hello) -> str:
 
 
 def _check_holder(view: View, hello: Hello) -> Decision:
-    """Refuse a process while another process is connected under the same node name.
+    """Refuse a new connection if another process is already connected under the same node name.
 
-    Followers send no messages to each other, so silence does not prove that the connected process
-    is dead. That process is therefore pinged, and is replaced if it does not respond in time.
+    The connected process is pinged, and is disconnected if it does not respond in time. The ping is
+    needed because followers do not otherwise send messages to each other.
     """
     if view.holder is None:
         return Decision(None)
@@ -216,7 +216,7 @@ def _check_holder(view: View, hello: Hello) -> Decision:
         return Decision(contested, Effect.CHALLENGE_HOLDER)
     if challenge is Challenge.PENDING:
         return Decision(contested)
-    # Old releases do not support pings, so their process counts as alive while it is connected.
+    # A peer on an old release cannot answer pings, so assume it is alive while it stays connected.
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
@@ -228,8 +228,8 @@ def _check_holder(view: View, hello: Hello) -> Decision:
 def _may_be_copy(view: View, hello: Hello) -> bool:
     """Return whether the peer may be running on a copy of a member's data directory.
 
-    While disk IDs are being replaced, only two processes are trusted: the one that was connected
-    before, and one that presents the new disk ID that the member announced.
+    During a disk ID rotation, a peer is trusted only if it is the same process as before, or if it
+    presents the member's new disk ID.
     """
     last = view.previous
     return last is None or (last.boot_id != hello.boot_id and not hello.is_disk(last.next_disk_id))

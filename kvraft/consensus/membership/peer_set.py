@@ -1,7 +1,7 @@
-"""The set of peers that a node keeps connections with, and their addresses.
+"""The peers that a node keeps connections with, and their addresses.
 
-The set contains the members and the *guests*: nodes of the same cluster that this node does not
-know yet because its log lags. A guest may be the current leader.
+Besides the known members, a node accepts "guests": members whose addition has not reached its own
+log yet. This is necessary because such a member may be the current leader.
 """
 
 from collections.abc import Mapping
@@ -16,8 +16,8 @@ from kvraft.consensus.messages import Moved
 from kvraft.consensus.shared import Shared
 
 POLL_INTERVAL_S: Final = 0.25
-"""Interval between checks of the peer set. A removed node keeps its connections for one more
-interval, so that it can still receive the response to the request that removed it.
+"""Interval between checks of the peer set. A removed node is disconnected one interval late, so
+that it can still receive the response to its own removal request.
 """
 JOIN_PAUSE_S: Final = 1.0
 """Time without a connection to any peer after which the `--join` address is dialled."""
@@ -48,7 +48,7 @@ class PeerSet:
         self.poll_at = 0.0
 
     def start(self) -> None:
-        """Start connecting to peers. Replay the log first, so that removed members are skipped."""
+        """Start dialling the peers. Call this after log replay, to skip removed members."""
         self._is_started = True
         self.reconfigure()
         if self._dialled:
@@ -67,7 +67,7 @@ class PeerSet:
                 self._dial(peer)
 
     def _wanted(self) -> set[str]:
-        """Return the peers to dial. While rejoining, dial only the members listed in `--peers`."""
+        """Return the peers to dial. A rejoining node dials only members listed in `--peers`."""
         listed = self._listed()
         return listed & {*self._settings.peers} if self._local.identity.rejoining else listed
 
@@ -128,8 +128,8 @@ class PeerSet:
     def to_record(self) -> Mapping[str, str]:
         """Return the address that the log should record for each member.
 
-        An address is replaced only if the member advertises a new address and a dial confirms it.
-        If the whole cluster has moved, no old address is kept.
+        A member keeps its recorded address until this node has reached it at a newly advertised
+        one. If the whole cluster has moved, all recorded addresses are discarded.
         """
         shared, own = self._shared, self._settings.own
         recorded = {} if self._book.is_elsewhere() else self._book.recorded
@@ -152,7 +152,6 @@ class PeerSet:
         }
 
     def _is_aliased(self, peer: str) -> bool:
-        """Return whether a peer is reached at an override address from `--dial` or `--join`."""
         by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 

@@ -59,7 +59,7 @@ TRANSITIONS: Final[Mapping[State, Mapping[Event, set[State]]]] = {
     State.DIVERGED: {Event.REMOVED: {State.REMOVED}},
     State.REMOVED: {},
 }
-"""The states to which each event may lead. Any event may also leave the state unchanged."""
+"""The allowed transitions, by state and event. Staying in the same state is always allowed."""
 
 
 class Permissions(NamedTuple):
@@ -80,7 +80,7 @@ PERMISSIONS: Final[Mapping[State, Permissions]] = {
 
 
 class Facts(NamedTuple):
-    """The flags from which a node's membership state is derived, in order of precedence."""
+    """The flags that determine a node's membership state. The first flag that is set wins."""
 
     is_removed: bool = False
     has_diverged: bool = False

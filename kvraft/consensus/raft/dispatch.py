@@ -18,8 +18,8 @@ from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.consensus.shared import Shared
 
 TERM_JUMP_MAX: Final = 1 << 20
-"""Largest accepted increase of the term. Elections never cause a larger jump, and adopting such a
-term could exhaust the range of terms.
+"""A message is rejected if its term exceeds ours by more than this. Real elections never cause such
+a jump, and accepting it could lead to an overflow of the term number.
 """
 
 _NO_WAKE: Final = frozenset(
@@ -143,8 +143,8 @@ class Dispatcher:
     def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
         """Start an election because the leader is transferring leadership to this node.
 
-        Ignore the request if the leader has not heard from this node recently. In that case the
-        request was delayed in transit, and the leader has already abandoned the transfer.
+        If this node has had no recent contact with the leader, ignore the request. It must have
+        been delayed in transit, and the leader has given up the transfer.
         """
         if not self._follower_contact.is_heard(self._shared.runtime.now()):
             return
@@ -153,9 +153,9 @@ class Dispatcher:
 
     # -- to a leader
     def _answers(self, peer: str, message: m.Message, request_term: int) -> LeaderState | None:
-        """Return the leader state if a response belongs to the current term, or else None.
+        """Return the leader state, or None if the response is for a request of an older term.
 
-        An ack from an older term is ignored, because its entries may have been overwritten since.
+        Such an ack must be ignored, because the acknowledged entries may have been overwritten.
         """
         shared, term, leader = self._shared, self._shared.term, self._leadership.current
         if message.term > term:
@@ -184,23 +184,22 @@ class Dispatcher:
             leader.replication.snapshot_done(peer, message.index, counts=True)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
-        """Handle a follower's read index request, or ignore it if this leader's disk is stalled.
+        """Handle a follower's read index request, unless this leader's disk is stalled.
 
-        Serving the read would send heartbeats, which would stop followers from replacing this node.
+        A stalled leader must not send heartbeats for the read, as they would prevent a failover.
         """
         leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
             self._reads.on_ask(peer, message)
 
     def _join(self, peer: str, message: m.Join) -> None:
-        """Handle a peer's request to register its new disk, and discard its old disk's acks."""
         hello, shared, leader = self._links[peer].hello, self._shared, self._leadership.current
         if leader is None or hello is None or not hello.is_disk(message.disk_id):
             return
         if peer not in shared.peers:
             return  # the peer is being removed
         if self._membership.disks.stored.disks.get(peer) == message.disk_id:
-            return  # the disk is already registered, as the peer will learn from the log
+            return  # already registered; the peer will find that out from the log
         if not self._membership.disks.stored.disks:
             return  # there is no cluster to join yet
         shared.counters["joins_asked"] += 1

@@ -18,9 +18,9 @@ from kvraft.consensus.messages import (
 from kvraft.consensus.shared import Shared
 
 # -- Heartbeats
-# Each heartbeat has a number, which the response echoes. The leader uses the responses to confirm
-# reads, and steps down if it loses contact with a majority. Contact is dated by the time at which
-# the heartbeat was *sent*, so that a delayed response does not look like recent contact.
+# Heartbeats are numbered, and each response echoes the number. The leader uses the responses to
+# confirm reads, and steps down if a majority stops responding. It measures the last contact from
+# the heartbeat's send time, so that a delayed response is not mistaken for recent contact.
 
 
 _NEVER, _ALWAYS = float("-inf"), float("inf")
@@ -118,7 +118,7 @@ class FollowerContact:
         self._heard_at = _NEVER
 
     def reset(self) -> None:
-        """Reset for a new leader or term, assuming at first that the leader is reachable."""
+        """Start tracking a new leader or term. The leader is initially assumed reachable."""
         self._answered.clear()
         self._heard_at = self._shared.runtime.now()
 
@@ -140,7 +140,7 @@ class FollowerContact:
 
 
 # -- Elections
-# PySyncObj only grants votes, and its own election timer never fires. This module adds PreVote,
+# PySyncObj's election timer is disabled, so this module decides when to campaign. It adds PreVote,
 # refuses votes while a leader is alive, and steps down on seeing a higher term. If the connection
 # to the leader closes, followers start an election without waiting for the full timeout.
 
@@ -358,9 +358,8 @@ class Elections:
     def _count_votes(self) -> None:
         """Become leader if a majority has voted for this node.
 
-        A candidate requests votes only after its own vote is durable. A sole voter sends no
-        requests, so it waits for the fsync here. Otherwise a crash could let it lead one term
-        twice.
+        In a cluster with one voter, first wait until this node's own vote is fsynced, or it could
+        lead the same term again after a crash. Other candidates fsync before they request votes.
         """
         shared = self._shared
         if self._is_only_voter and not shared.journal.durable and shared.switches.lone_vote_durable:
@@ -395,7 +394,7 @@ class Elections:
         if sticky or self._is_spent(message.term) or not self._vote(peer, message):
             self._links.send(peer, VoteAnswer(message.term, granted=False))
             return
-        self._prevotes = None  # a late pre-vote must not start a campaign against this peer
+        self._prevotes = None  # cancel our own pre-vote, now that we have voted for this peer
         self._deadline = shared.runtime.now() + self._timeout()
         answer = VoteAnswer(message.term, granted=True)
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
@@ -417,7 +416,7 @@ class Elections:
             self._votes.add(peer)
             self._count_votes()
             return
-        # This node won the pre-vote, so a refused vote suggests a split vote. Retry soon.
+        # A rejection after a successful pre-vote suggests a split vote, so retry the election soon.
         self._refusals.add(peer)
         if self._quick_campaigns < _QUICK_CAMPAIGNS:
             self._deadline = min(self._deadline, shared.runtime.now() + self._split_delay())

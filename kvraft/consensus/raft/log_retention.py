@@ -1,8 +1,8 @@
 """Tracks lagging followers, and retains the part of the log that they still need.
 
-After installing a snapshot, a follower needs the log entries that follow it. If the leader has
-trimmed those entries, the follower needs another snapshot, and under constant writes never catches
-up. So the leader retains the log, up to a limit, for a follower that is making progress.
+After installing a snapshot, a follower needs the log entries that follow it. If the leader had
+already trimmed them, the follower would need another snapshot, and might never catch up. The leader
+therefore retains its log, up to a size limit, as long as the follower makes progress.
 """
 
 from collections import deque
@@ -20,14 +20,14 @@ from kvraft.problems import Code, Problem
 POLL_INTERVAL_S: Final = 0.25
 """Interval between checks of the followers' replication lag."""
 BEHIND_POLLS: Final = 8
-"""A follower counts as lagging once it is this many poll intervals behind the commit index."""
+"""A follower is lagging if it lacks entries that were committed this many polls ago."""
 NEAR_POLLS: Final = 2
-"""A lagging follower has caught up once it is within this many poll intervals of the leader."""
+"""A lagging follower has caught up once it has all entries committed this many polls ago."""
 WARNED_POLLS: Final = 4
 """Number of consecutive polls for which a follower must lag before a warning is reported."""
 ENTRY_BYTES: Final = 2 << 10
-"""Overhead in bytes that each retained entry counts toward the log retention limit. An entry uses
-less than a tenth of this amount in memory, so the limit also bounds memory use.
+"""Bytes added to the size of each entry when checking the log retention limit. This is over ten
+times an entry's real memory overhead, so the limit also keeps memory use low.
 """
 
 
@@ -49,7 +49,7 @@ class _LaggingFollower:
     """Number of consecutive polls in which the follower was lagging."""
     lacks_bytes: int = 0
     least_bytes: float = inf
-    """The follower's smallest lag in bytes during this catch-up phase, used to detect progress."""
+    """The smallest lag, in bytes, since the follower fell behind. A new low means progress."""
     awaited_until: float = -inf
     """Time until which the log is retained for the follower."""
 
@@ -105,7 +105,9 @@ class LaggingFollowers:
             follower.least_bytes, follower.awaited_until = follower.lacks_bytes, now + patience_s
 
     def needed(self, index: int, now: float, limit_bytes: int) -> int:
-        """Return the index up to which the log can be trimmed, given the followers' needs."""
+        """Return the index up to which the log can be trimmed. Entries that a lagging follower
+        still needs are kept, up to `limit_bytes`.
+        """
         journal = self._shared.journal
         for follower in self._followers.values():
             has = follower.position.log_index
@@ -159,10 +161,9 @@ class LogRetention:
     """Trims the log after snapshots; a leader retains the entries that lagging followers need."""
 
     def __init__(self, shared: Shared, lagging: Callable[[], LaggingFollowers | None]) -> None:
-        """`lagging` returns the leader's tracker of lagging followers, or None on a follower."""
         self._shared = shared
         self._lagging = lagging
-        self._untrimmed = 0  # index of the last snapshot if its log trim is postponed, else 0
+        self._untrimmed = 0  # snapshot index up to which the log still has to be trimmed; 0 if none
         self.poll_at = -inf
         self.limit_bytes = 0
         """Maximum bytes of log retained for a lagging follower; depends on free disk space."""

@@ -1,9 +1,9 @@
-"""Read barriers by ReadIndex (Raft thesis 6.4), for reads on the leader and on followers.
+"""Linearizable reads on the leader and on followers, using ReadIndex (Raft thesis 6.4).
 
-Waiting reads are confirmed in batches. The leader confirms a batch with a heartbeat round that
-starts after the reads arrived and after an entry of its own term is committed. A follower asks the
-leader for the read index, and ignores the response if the leader or term has changed. A failed
-attempt is retried until the read is older than an election timeout.
+Reads are confirmed in batches. The leader first commits an entry of its own term, and then confirms
+each batch with a new round of heartbeats. A follower asks the leader for the read index, and
+ignores the response if the leader or term has changed. Failed attempts are retried for up to one
+election timeout.
 """
 
 from dataclasses import dataclass
@@ -128,7 +128,7 @@ class Reads:
         shared, commit = self._shared, self._shared.syncobj.commit
         own_term = shared.journal.term_at(commit) == shared.term
         if not own_term and shared.switches.own_term_barrier:
-            return  # wait until this term's no-op is committed, or the barriers time out
+            return  # no read can be confirmed until this term's no-op entry is committed
         if shared.switches.barrier_fresh_round:
             leader.contact.beat(now)
         barriers, self._queued = self._queued, []

@@ -1,8 +1,8 @@
-"""Finds damaged files on a running node, and replaces them from the node's own memory.
+"""Finds damaged files on a running node, and rewrites them from the data in memory.
 
-The state machine holds all data of the damaged files, so a new snapshot replaces a damaged snapshot
-or log segment. A new segment starts with the term, vote and members from this process's memory.
-Nothing is fetched from other nodes, which cannot know how this node has voted.
+To replace a damaged snapshot or log segment, the node takes a new snapshot. The term, vote and
+member list are written to a new log segment. Nothing is fetched from other nodes, because they
+cannot know how this node has voted.
 """
 
 from collections.abc import Iterator
@@ -27,13 +27,14 @@ class Repair:
         self._shared = shared
         self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
         self.snapshot: SnapshotFile | None = None
-        """The snapshot that was found damaged. It needs no repair once a newer snapshot exists."""
-        self._log_below = 0  # the log is damaged somewhere below this record number; 0 if intact
-        self._drop_at: int | None = None  # delete damaged segments once this record is durable
+        """The snapshot file that was found damaged, if any. Any newer snapshot replaces it."""
+        self._log_below = 0  # WAL records below this sequence number may be damaged; 0 if none
+        # The damaged segments are deleted once the WAL is durable up to this sequence number.
+        self._drop_at: int | None = None
         self._asked = False  # whether a requested snapshot is still in progress
         self._scrubbing = False  # whether a background checksum check is in progress
         self._pause_until = -inf
-        self._found: dict[Part, str] = {}  # damage found since the last pass without errors
+        self._found: dict[Part, str] = {}  # errors found since the last clean checksum scan
         self._is_new_pass = False  # whether verification must restart from the first file
 
     def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
@@ -43,7 +44,7 @@ class Repair:
             self._note(Part.SNAPSHOT, error)
 
     def log_damaged(self, error: StorageError) -> None:
-        """Record that old log entries are unreadable, and start a new segment."""
+        """Record that the write-ahead log is damaged, and start a new segment."""
         if not self._log_below:
             self._log_below = self._shared.journal.begin_segment()
             self._note(Part.LOG, error)
@@ -98,7 +99,9 @@ class Repair:
                 shared.runtime.event(REPAIRED)
 
     def take_snapshot(self) -> None:
-        """Take a snapshot, unless one is running, repairs are paused, or it would be outdated."""
+        """Take a snapshot to replace damaged files. Do nothing if one is in progress, if repairs
+        are paused, or if the applied state is older than the current snapshot.
+        """
         shared, current = self._shared, self._shared.disk.current
         is_behind = current is not None and shared.syncobj.applied < current.index
         if not (self._asked or is_behind) and shared.runtime.now() >= self._pause_until:

@@ -18,10 +18,10 @@ from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
 
 # -- Proposals
-# PySyncObj's proposal callbacks may never fire or may report a wrong result, so kvraft tracks
-# proposals itself. It matches them to new log entries by order, and to results by log index. A
-# leader that steps down fails its proposals immediately: with NOT_LEADER if the entry was not
-# appended, and with LEADERSHIP_LOST (outcome unknown) if it was.
+# kvraft tracks proposals itself, because PySyncObj's callbacks can be lost or wrong. Proposals are
+# matched to appended entries in order, and then to their results by log index. When the leader
+# steps down, appended proposals fail with LEADERSHIP_LOST (outcome unknown), and all other
+# proposals fail with NOT_LEADER.
 
 
 class Proposals:
@@ -79,7 +79,7 @@ class Proposals:
         """Fail every pending proposal, because this node has lost leadership."""
         if not self._shared.switches.single_callback:
             return
-        # Queued proposals can never be appended: PySyncObj drops them before it leads again.
+        # NOT_LEADER is safe here: PySyncObj discards its queue before it becomes leader again.
         for _, done in (*self._held, *self._queued):
             done(Failure.NOT_LEADER)
         for done in self._appended.values():
@@ -87,9 +87,9 @@ class Proposals:
 
 
 # -- Follower
-# SyncObj truncates the log after prevLogIdx even if the entries match, which could remove committed
-# entries. So entries that the log already has are removed from an append before SyncObj sees it,
-# and SyncObj truncates only at a real conflict. A conflict with a committed entry stops the node.
+# PySyncObj truncates the log after prevLogIndex even if the entries match, which could delete
+# committed entries. To prevent this, kvraft strips the entries that the log already has from each
+# append. If an append conflicts with a committed entry, the node stops.
 
 
 class AppendReceiver:
@@ -100,8 +100,8 @@ class AppendReceiver:
         self._links = links
         self._membership = membership
         self._leader = ""
-        self._matched = (0, 0)  # term, and index up to which our log matches that term's leader
-        self._commit = 0  # the leader's commit index, capped at the last entry known to match
+        self._matched = (0, 0)  # (term, index): our log matches that term's leader up to this index
+        self._commit = 0  # the leader's commit index, but at most our last matching log index
 
     # -- commit
     def note_commit(self, peer: str, term: int, commit: int) -> None:
@@ -162,7 +162,7 @@ class AppendReceiver:
             )
         term, end = journal.term_at(previous), base + len(entries)
         assert term is not None
-        commit = max(self._commit, min(message.commit, end))  # the log will match up to `end`
+        commit = max(self._commit, min(message.commit, end))
         self._shared.syncobj.append(peer, message.term, (previous, term), entries[skip:], commit)
         if journal.last_index != end:
             self._shared.fatal("PySyncObj rejected entries that kvraft had already validated")
@@ -199,7 +199,7 @@ class AppendReceiver:
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 
     def announce(self) -> None:
-        """Send the leader an ack after joining, so that this node's log counts toward commits."""
+        """Send the leader this node's match index after joining, so it counts toward commits."""
         term, end = self._matched
         if term == self._shared.term and self._leader:
             ack = AppendAck(term, term, 0, True, end)
@@ -264,18 +264,18 @@ class Follower:
     """Sequence number of the unanswered probe, 0 if there is none."""
     probe_sent_at: float = 0.0
     probe_must_match: bool = False
-    """Whether the follower has already acknowledged the entry that precedes the probe. If so, a
-    rejection of the probe means that the follower has lost data.
+    """Whether the probe's previous entry is one that the follower has already acknowledged. If the
+    follower rejects such a probe, it has lost data.
     """
     probe_empty: bool = False
-    """Whether to send probes without entries, because earlier appends may still be in transit."""
+    """Whether probes omit their entries, to avoid resending entries that are still in transit."""
     stale_upto: int = 0
-    """Rejections of appends up to this sequence number are ignored, as they predate a retry."""
+    """Sequence number of the last append before a retry. Rejections up to it are ignored."""
     in_flight: deque[tuple[int, float]] = field(default_factory=deque)
     """Sequence number and send time of each unanswered append."""
     paused: Pause | None = None
     missed: bool = False
-    """Whether an append to this follower was dropped because the leader's disk hung."""
+    """Whether the leader skipped an append to this follower while its own disk was stalled."""
 
 
 class Replication:
@@ -313,7 +313,7 @@ class Replication:
     def reconfigure(self) -> None:
         """Replicate only to the members of the newest configuration.
 
-        A removed voter never receives its own removal entry, so no leader is ever a non-voter.
+        A removed voter is not sent the entry that removes it. This ensures every leader is a voter.
         """
         shared = self._shared
         for peer in [each for each in self.followers if each not in shared.peers]:
@@ -338,9 +338,10 @@ class Replication:
             self.refresh(peer)
 
     def stop_snapshot(self, peer: str) -> None:
-        """Stop sending a snapshot. If it was fully sent, the next probe checks whether it arrived.
+        """Stop sending a snapshot to a follower.
 
-        The check avoids resending the snapshot to a follower that restarted in order to load it.
+        If the snapshot was sent in full, the next probe checks whether the follower has it. This
+        avoids a resend when the follower has only restarted in order to load the snapshot.
         """
         out = self._sender.sending(peer)
         if out is not None and out.is_sent:
@@ -353,7 +354,7 @@ class Replication:
             self.followers[peer].match = 0
 
     def refresh(self, peer: str) -> None:
-        """Tell SyncObj whether it may send to the peer."""
+        """Tell PySyncObj whether sending to this follower is currently allowed."""
         if self._links[peer].outbound and self.followers[peer].paused is None:
             self._shared.syncobj.connected(peer)
         else:
@@ -374,7 +375,7 @@ class Replication:
             self._send_snapshot(peer)
             return True
         previous, entries = message["prevLogIdx"], message["entries"]
-        if previous is None:  # SyncObj's next index is past the end of the log: correct it
+        if previous is None:  # PySyncObj's next index for this peer is beyond the end of the log
             shared.syncobj.next_index(peer, shared.journal.last_index + 1)
             return True
         if entries and follower.next is not None and follower.next - 1 > previous:
@@ -394,7 +395,7 @@ class Replication:
                 entries = shared.journal.with_commands(entries)
             except StorageError as error:
                 self._pause(peer, Pause.SNAPSHOT)
-                # The log is damaged, so the snapshot must be new enough to cover the damage.
+                # The log is unreadable, so send a snapshot that includes the damaged entries.
                 self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
         now = shared.runtime.now()
@@ -498,7 +499,7 @@ class Replication:
         if is_stale and self._shared.switches.probe:
             return
         if follower.probe_must_match and follower.probe_sequence == message.sequence:
-            # The follower has lost acknowledged entries, and may have forgotten its votes too.
+            # Ban the follower: it has lost acknowledged entries, and possibly its vote too.
             follower.has_lost = True
             self._handshake.distrust(peer, follower.match)
             return
@@ -508,13 +509,13 @@ class Replication:
     def _probe_from(
         self, peer: str, follower: Follower, index: int, *, empty: bool = False
     ) -> None:
-        """Probe the follower's log again from `index`, but always above its match index.
+        """Restart probing at `index`, or just after the follower's match index if that is higher.
 
-        Set `empty` to probe without entries, when earlier appends may still be in transit.
+        Set `empty` to omit the entries from probes, because they may already be in transit.
         """
         index = max(min(index, self._shared.journal.last_index + 1), follower.match + 1)
         follower.resume_at = index
-        # Ignore rejections of earlier appends, unless this call only repeats a probe.
+        # When a new probing phase starts, rejections of all earlier appends become obsolete.
         if follower.state is State.REPLICATE or not empty:
             follower.stale_upto = self._shared.last_append
         follower.state = State.PROBE
@@ -545,7 +546,7 @@ class Replication:
         self._sender.start(peer)
 
     def snapshot_done(self, peer: str, index: int, *, counts: bool) -> None:
-        """Resume appends if the follower has reached the index of the snapshot being sent."""
+        """Finish a snapshot transfer and resume appends, once the follower has the snapshot."""
         follower, out = self.followers[peer], self._sender.sending(peer)
         if out is not None and index >= out.snapshot.index:
             self._sender.stop(peer)
@@ -561,7 +562,7 @@ class Replication:
 
     # -- commit
     def report_majority(self) -> bool:
-        """Tell PySyncObj the highest index stored on a majority; return True if it is uncommitted.
+        """Pass the majority's match index to PySyncObj; return True if the commit index can rise.
 
         The majority does not have to include the leader's own disk (Raft thesis 10.2.1).
         """
@@ -579,7 +580,7 @@ class Replication:
         return commits
 
     def send_commit(self, least: int) -> None:
-        """Send the commit index to each follower whose last sent commit index is below `least`."""
+        """Send the commit index to all followers, except those already sent `least` or more."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
             if follower.commit_sent < least and not self._shared.disk_stalled:
@@ -607,8 +608,8 @@ class Replication:
 
 
 # -- Commit notices: the next append carries the commit index, or else a delayed message
-# The leader does not announce each commit at once, because that would wake the followers just when
-# the client's next write needs the CPU.
+# The leader delays sending a new commit index. Sending it at once would wake the followers, which
+# would then compete with the client's next write for the CPU.
 
 
 _NEVER = float("inf")
@@ -621,11 +622,11 @@ class CommitNotices:
         self._shared = shared
         self._replication = replication
         self.newest = shared.journal.commit
-        """The highest commit index for which a notice to the followers has been scheduled."""
+        """The highest commit index that is scheduled to be sent to the followers."""
         self.check_at = _NEVER
         """Time of the next check for followers that have not been sent the commit index."""
-        self._notify_at = _NEVER  # deadline for sending the newest commit index
-        self._due = 0  # the commit index that all followers must have been sent by the next check
+        self._notify_at = _NEVER  # time by which the followers must be sent the newest commit index
+        self._due = 0  # at the next check, send this commit index to followers that lack it
 
     def schedule(self) -> None:
         """Schedule sending the commit index to the followers, because it has advanced."""

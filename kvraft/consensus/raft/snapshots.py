@@ -98,7 +98,7 @@ class SnapshotSender:
                 self.start(peer, out.snapshot.index)
                 return
             if not self._send(peer, out, data) or total == 0:
-                return  # sending resumes when the send queue has room, or after a timeout
+                return  # resume when the connection's send queue has room, or after a timeout
             out.sent += len(data)
 
     def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
@@ -140,10 +140,10 @@ class SnapshotSender:
 
 
 # -- Follower: receiving
-# A follower writes a received snapshot to disk, and then loads it while the old state stays in use.
-# PySyncObj is informed only after the new state has replaced the old. PySyncObj's own snapshot
-# transfer is not used, because it advances the commit index with every chunk, leaves gaps after a
-# reconnect, and ignores a failed load.
+# A follower writes a received snapshot to disk, loads it while still serving the old state, swaps
+# the states, and then informs PySyncObj. PySyncObj's own snapshot transfer has three bugs, so it is
+# not used: it advances the commit index with every chunk, loses chunks after a reconnect, and
+# ignores a failed load.
 
 
 class _Stage(Enum):
@@ -221,7 +221,7 @@ class SnapshotReceiver:
         incoming = self.incoming
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
-            return  # the snapshot is complete, and is acknowledged after it is installed
+            return  # all chunks have arrived; the ack is sent once the snapshot is installed
         if message.offset == 0 and (incoming is None or not incoming.includes(message)):
             incoming = self._begin(peer, message)
         if incoming is None or not incoming.includes(message):
@@ -312,7 +312,7 @@ class SnapshotReceiver:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
             shared.fatal(f"this node became leader while still installing snapshot {index}")
-        # Discard the whole log: it lacks the snapshot's last entry, so nothing later is committed.
+        # The log lacks the snapshot's last entry, so any later entries are uncommitted. Drop them.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):
             shared.fatal(f"PySyncObj failed to load the snapshot at log index {index}")
@@ -360,7 +360,7 @@ class OwnSnapshot:
     shared: Shared
     receiver: SnapshotReceiver
     trim: Callable[[int], None]
-    """Drops the log entries that a snapshot at the given index covers."""
+    """Callback that trims the log up to the given snapshot index."""
     index: int
     sink: SnapshotSink
 
@@ -379,7 +379,8 @@ class OwnSnapshot:
         is_older = current is not None and current.index > self.index
         if is_older or receiver.index >= self.index or receiver.disk_busy:
             self.sink.abort()
-            self.receiver.when_done(done)  # wait, because an immediate retry would also fail
+            # Delay the callback, because a retry would fail until the other snapshot is done.
+            self.receiver.when_done(done)
             return
         self.receiver.disk_busy = True
         self.sink.commit(lambda: self._committed(done))

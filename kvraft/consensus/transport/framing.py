@@ -30,9 +30,9 @@ from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor
 # A handshake starts with a fixed header: magic, version u16, kind u8, body length u16, crc32 u32.
-# The header never changes, and refusals are sent to older peers as plain text, so a node of any
-# release can read a refusal. New releases append fields to the body, and older releases skip them.
-# The version number changes only for a format change that cannot be made by appending fields.
+# Every release can read a refusal, because the header never changes and old releases get the reason
+# as plain text. A new release may append fields to the body, and older releases skip them. Only an
+# incompatible format change increases the version number.
 
 
 HELLO_VERSION = 1
@@ -44,7 +44,7 @@ _PRELUDE = struct.Struct(">4sHBHI")
 _CHECKED = struct.Struct(">4sHBH")  # the handshake header without its checksum
 _HELLO, _ACK, _REFUSED = 1, 2, 3
 _FIXED = struct.Struct(">QQQQHHH?QBH")  # the fixed-size fields at the start of a handshake body
-_ADDED = struct.Struct(">IQQQBB")  # added in 0.2: memory limit, commit position, list lengths
+_ADDED = struct.Struct(">IQQQBB")  # memory limit, commit position, list lengths (since 0.2)
 _START = struct.Struct(">QQI")  # a term's first log index, the term, and a checksum
 _MEMBER = struct.Struct(">QB")  # a member's disk ID and the length of its name, which follows
 _TAG = struct.Struct(">BB")  # tag and length of an optional field, added in release 0.3
@@ -52,7 +52,9 @@ _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4,
 _CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
-"""Handshake size limit before release 0.3; still used until the first membership change."""
+"""Handshake size limit of releases before 0.3. Newer nodes also keep within this limit until the
+cluster's first membership change.
+"""
 MAX_ADDRESS_BYTES = 255
 MAX_NAME_BYTES = 64
 MAX_ENDPOINT_BYTES = 400
@@ -217,7 +219,7 @@ def _hello(body: bytes) -> Hello:
     added = body[endpoint_at + endpoint_size :]
     hello = _with_added(first, added) if added else first
     texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
-    if not "".join(texts).isprintable():  # these strings appear in log output
+    if not "".join(texts).isprintable():  # control characters could corrupt our log output
         raise ProtocolError("the handshake contains unprintable text")
     return hello
 
@@ -306,8 +308,8 @@ class _SendLane:
         self.flags = flags
         self.limit = limit
         self.queue: deque[bytes] = deque()
-        self.sent = 0  # bytes of the first queued message that have been sent
-        self.buffered = 0  # queued bytes, with headers so that tiny messages also fill the queue
+        self.sent = 0  # number of bytes already sent from the first queued message
+        self.buffered = 0  # queued bytes, including headers, so that tiny messages count too
 
 
 class LinkSender:
@@ -406,7 +408,7 @@ class LinkReceiver:
         self._held: list[bytes] = []
         self._held_bytes = 0
         self._need = HEADER_BYTES
-        self._parts: tuple[list[bytes], list[bytes]] = ([], [])  # partial control and bulk message
+        self._parts: tuple[list[bytes], list[bytes]] = ([], [])
         self._sizes = [0, 0]
         self._broken = ""
 
@@ -536,7 +538,7 @@ class Outbox:
         self._is_corked = False
 
     def add(self, flush: Callable[[], None]) -> None:
-        """Schedule a socket write for when the current work is done, or the next loop iteration."""
+        """Defer a socket write until `corked` returns, or until the next loop iteration."""
         if not (self._is_corked or self._flushes):
             asyncio.get_running_loop().call_soon(self._flush)
         self._flushes.append(flush)
@@ -602,9 +604,9 @@ _KEEPALIVES = 3  # number of unanswered TCP keepalives after which a connection 
 _UNNAMED = {"TCP_RTO_MIN_US": 45} if sys.platform == "linux" else {}
 """Socket options for which Python's `socket` module has no constant."""
 _SEGMENT_BYTES = 1_220
-"""Maximum TCP segment size, which the listener sets for both directions. IPv6 guarantees that
-packets of 1,280 bytes get through. Some networks, such as tunnels, silently drop larger packets,
-and the first large value would then block the connection.
+"""Maximum TCP segment size on peer connections. It fits into 1,280 bytes, the minimum MTU of IPv6.
+Some networks, such as tunnels, silently drop larger packets, which would make a connection hang as
+soon as it carries a large value.
 """
 
 

@@ -28,7 +28,7 @@ _FROZEN: Final = {
         "(?P<node>.*?) is no member of this cluster.*",
     ),
 }
-"""Maps each error code to the message sent to old releases, and a regex that parses theirs."""
+"""For each error code: the text to send to old releases, and a regex for the text they send."""
 
 
 def legacy_text(refusal: Problem) -> str:

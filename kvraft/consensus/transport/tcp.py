@@ -67,7 +67,7 @@ class InboundConnection(asyncio.Protocol):
 
     @property
     def made(self) -> bool:
-        """Whether the connection was ever established. If not, do not wait for it to close."""
+        """Whether the connection was ever established, and so will report when it closes."""
         return self._transport is not None
 
     @property
@@ -99,8 +99,7 @@ class InboundConnection(asyncio.Protocol):
             self._plane.malformed(self.peer, error)
             self.abort()
         except OSError as error:
-            # This is a local failure, such as a disk error. asyncio would take it for a network
-            # error.
+            # Treat this as a local failure, such as a disk error, rather than as a network error.
             self._loop.call_exception_handler(
                 {"message": f"handling a message from {self.peer} failed", "exception": error}
             )
@@ -158,7 +157,7 @@ class InboundConnection(asyncio.Protocol):
         self._dead = True
         assert self._transport is not None
         self._transport.write(encode_refused(refused, with_code=with_code))
-        # If the peer does not read the refusal, the handshake timeout closes the connection.
+        # `close` waits for the refusal to be sent. The handshake timeout limits that wait.
         self._transport.close()
 
     def _deliver(self, data: bytes) -> None:
@@ -243,14 +242,14 @@ class OutboundConnection(asyncio.Protocol):
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Resume writing later, because asyncio may call this method from inside `write`."""
+        """Schedule the next write. Do not write here: asyncio can call this during a write."""
         self._paused = False
         self._schedule_flush()
 
     # -- the node's side
     @property
     def made(self) -> bool:
-        """Whether the connection was ever established. If not, do not wait for it to close."""
+        """Whether the connection was ever established, and so will report when it closes."""
         return self._transport is not None
 
     @property
@@ -364,15 +363,15 @@ class OutboundConnection(asyncio.Protocol):
 
 
 # -- Name resolution
-# A dead or slow DNS server must not disconnect nodes whose addresses have not changed. A resolver
-# waits 5 s for a dead server before it asks the next server, far longer than the dial timeout.
+# Addresses are cached, so that a dead or slow DNS server does not disconnect the nodes. A resolver
+# tries the next DNS server only after 5 s, which is far longer than the dial timeout.
 
 
 class Lookup:
     """Resolves and caches a peer's IP addresses; the last working address comes first."""
 
     def __init__(self, at: Address, patience_ms: int) -> None:
-        """`patience_ms` is the time to wait for DNS if an earlier result is cached."""
+        """If a DNS lookup takes longer than `patience_ms`, the cached addresses are used."""
         self._at = at
         self._patience_s = patience_ms / 1_000
         self._known: Sequence[Address] = ()
@@ -406,7 +405,7 @@ class Lookup:
     async def _ask(self) -> None:
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         found = dict.fromkeys(Address(*info[4][:2]) for info in infos)
-        # Keep the previous order, which DNS shuffles, but try new addresses first.
+        # DNS shuffles its results. Put new addresses first, and keep the order of the known ones.
         rank = {address: place for place, address in enumerate(self._known)}
         self._known = sorted(found, key=lambda address: rank.get(address, -1))
 
@@ -421,7 +420,7 @@ class Acceptor:
         self._plane = plane
         # Connections that have not sent their handshake yet, in order of arrival.
         self._strangers: dict[asyncio.Task[None], InboundConnection] = {}
-        # accepted sockets that no handshake task owns yet
+        # Sockets that were accepted, but whose handshake task has not started yet.
         self._unclaimed: set[socket.socket] = set()
         self._inbound: dict[str, InboundConnection] = {}
         self._closing = False
@@ -437,7 +436,7 @@ class Acceptor:
         return self._inbound.get(peer)
 
     def drop(self, peer: str) -> None:
-        """Close a peer's connection and notify consensus; must not be called from consensus."""
+        """Close a peer's connection and notify the consensus layer, which must not call this."""
         connection = self._inbound.pop(peer, None)
         if connection is not None:
             connection.abort()
@@ -612,7 +611,7 @@ class Dialer:
             connection.abort(f"no {awaited} within {limit_ms} ms")
         except OSError as error:
             connection.abort(cause(error))
-        return connection.handshake.result()  # None if the handshake succeeded just at the timeout
+        return connection.handshake.result()  # the failure, or None if the handshake just succeeded
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:
         contexts = None if self._address in self._without_tls else self._plane.tls
@@ -657,9 +656,9 @@ class Dialer:
 
 
 # -- The transport
-# When node A dials node B, only A's messages travel on that connection, and B sends only the
-# handshake response. A one-way partition therefore blocks exactly one connection. A connection is
-# up only after B itself has responded, so a proxy in front of a dead B does not count.
+# Connections are one-way: after the handshake, only the node that dialled sends messages. A one-way
+# partition therefore blocks exactly one connection. A connection counts as up only once the peer
+# has answered the handshake, because a proxy also accepts connections for a dead peer.
 #
 # All methods and callbacks run on the event loop's thread. An exception from a consensus callback
 # reaches the loop's exception handler, which stops the node.
@@ -678,7 +677,7 @@ class PeerTransport:
         tls: TlsContexts | None = None,
         tls_optional: bool = False,
     ) -> None:
-        """Create the transport without opening sockets. `tls_optional` allows plaintext peers."""
+        """Create the transport. No sockets are opened until `start` is called."""
         self._listen_on = listen_on
         self._addresses: dict[str, Address] = {}
         self._event = event
@@ -688,7 +687,7 @@ class PeerTransport:
         self._tls_optional = tls_optional
         self._outbox = Outbox()
         self.corked = self._outbox.corked
-        """Runs a function, then flushes the messages it queued. Never call this from consensus."""
+        """Calls a function and then sends the messages it queued. Consensus must not use this."""
         self._plane: Plane | None = None
         self._acceptor: Acceptor | None = None
         self._dialers: dict[str, Dialer] = {}
@@ -787,10 +786,10 @@ class PeerTransport:
             inbound.abort()
 
     def _boot_seen(self, peer: str, boot_id: int) -> None:
-        """Close the old connections of a peer whose handshake has a new boot ID after a restart.
+        """Close the old connections to a peer that has restarted, as shown by its new boot ID.
 
-        A delayed handshake from a dead process is also mistaken for a restart. This is harmless:
-        the dead process's connection soon closes, and this node reconnects to the live process.
+        A delayed handshake from a dead process can trigger this by mistake. That is harmless,
+        because this node soon reconnects to the live process.
         """
         outbound = self._dialers[peer].connection if peer in self._dialers else None
         if outbound and outbound.up and outbound.ack and outbound.ack.boot_id != boot_id:
