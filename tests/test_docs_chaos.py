@@ -108,7 +108,7 @@ def test_the_bounds_are_those_of_the_code() -> None:
     assert f"two election timeouts ({judge.LEADER_MS // 1_000} s)" in PAGE
     assert f"all new operations succeed within {judge.OPERATIONS_MS // 1_000} s" in PAGE
     assert f"a call succeed at least every {served.SILENT_MS // 1_000} s" in PAGE
-    assert f"a deadline of {CALL_SECONDS:g} s a call" in PAGE
+    assert f"has a deadline of {CALL_SECONDS:g} s" in PAGE
     assert f"history reaches {MAX_EVENTS:,} events" in PAGE
     assert judge.UNKNOWN_SHARE_MAX == 0.1
     assert "at most a tenth of the operations had an unknown outcome" in PAGE
