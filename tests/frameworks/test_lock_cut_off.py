@@ -69,7 +69,10 @@ def test_the_command_has_time_to_clean_up(machine, network, tmp_path):
     network.cut(Cut.STALL)
 
     assert (second.wait(60), first.wait(60)) == (0, 76)
-    assert first.stderr.read() == "kvraft: 'grace' was not renewed in time: stopping the command\n"
+    assert (
+        first.stderr.read()
+        == "kvraft: lock 'grace' was not renewed in time: stopping the command\n"
+    )
 
 
 def test_the_command_is_stopped_although_nobody_reads_the_message(machine, network, tmp_path):
