@@ -132,7 +132,7 @@ def test_a_list_of_proxies_that_differs_is_reported(tmp_path):
     command = [sys.executable, "-m", "kvraft_chaos.compose", "--check", "--file", str(changed)]
     done = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
     assert done.returncode == 1
-    assert "differs" in done.stderr
+    assert "is out of date" in done.stderr
 
 
 def test_every_directed_link_and_every_client_link_has_a_proxy_of_its_own():

@@ -117,8 +117,14 @@ def test_damage_is_a_protocol_error_or_another_message(message, data):
             messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"x"), 2, 4),))) + b"!",
             "after its entries",
         ),
-        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))), "entry term 6 is"),
-        (messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))), "entry term 2 is"),
+        (
+            messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))),
+            "out-of-order entry of term 6",
+        ),
+        (
+            messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))),
+            "out-of-order entry of term 2",
+        ),
         (messages.encode(SnapshotChunk(5, 1, 1, 10, 12, 0, b"abc")), "exceeds the snapshot"),
         (messages.encode(SnapshotChunk(5, 1, 9, 0, 12, 0, b"abc")), "exceeds the snapshot"),
     ],
