@@ -110,7 +110,7 @@ def test_faults(kvraft_cluster):
     one.heal()
     kv.put("k", "x")
     assert "leads term" in one.log(dead)
-    with pytest.raises(Exception, match="there is no node 'n4': n1, n2, n3, or leader"):
+    with pytest.raises(Exception, match="unknown node 'n4': use n1, n2, n3 or leader"):
         one.kill("n4")
     with one.delay(300):
         with pytest.raises(KvraftError):
