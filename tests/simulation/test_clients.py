@@ -3,6 +3,7 @@
 from collections import Counter
 from dataclasses import replace
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from grpc import StatusCode
@@ -29,6 +30,7 @@ from kvraft_chaos.simulation.locking import COUNTER
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.rpc import Grpc
 from kvraft_chaos.simulation.scheduler import Promise, Task
+from kvraft_chaos.simulation.sending import Notebook, Sending
 from kvraft_chaos.simulation.shipped import ShippedProcess
 from kvraft_chaos.simulation.workload import ACCOUNTS, DEPOSIT
 from kvraft_chaos.simulation.world import World
@@ -352,3 +354,29 @@ def test_a_slow_link_delays_and_heals(world):
     assert world.now - begun >= 0.6
     world.front.heal()
     assert link.delay == DELAY
+
+
+def test_a_duplicate_that_precedes_its_original_sets_the_send_time(world, client, monkeypatch):
+    """A lease's TTL runs from the duplicate, so the client must not count from the original."""
+    monkeypatch.setattr("kvraft_chaos.simulation.sending.EXTRA_COPY", 1.0)
+    monkeypatch.setattr("kvraft_chaos.simulation.sending.EXTRA_COPY_DELAY_S", 0.0)
+    reach, reached = client.reach, []
+
+    async def reach_slowly(attempts):
+        if attempts.effect is Effect.IDENTIFIED:
+            reached.append((world.now, client.now()))
+            await client.sleep(0.5)
+        return await reach(attempts)
+
+    monkeypatch.setattr(client, "reach", reach_slowly)
+    sending = Sending(client, Mock(), Notebook(), now=lambda: world.now, window=8)
+    results = []
+
+    async def grant():
+        results.append(await sending.in_session(LeaseGrant(2_000), None, 5.0))
+
+    client.begin(grant())
+    world.until(lambda: results)
+
+    assert results[0].is_replay
+    assert (results[0].sent_true, results[0].sent_at) == pytest.approx(reached[0], abs=0.001)

@@ -8,6 +8,7 @@ server whether the mutation was applied.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import inf
 
 from kvraft.core.commands import (
     Command,
@@ -230,11 +231,19 @@ class Sending:
     ) -> Answered[MutationResult] | Failed:
         process = self._process
         serve = identified(unresolved.request)
+        copy_sent_true = inf
         if process.chance.happens(EXTRA_COPY):
             unresolved.doubtful = True
             late = process.chance.pick((0.0, 0.0, EXTRA_COPY_DELAY_S))
+            copy_sent_true = self._now() + late
             process.begin(self._send_extra_copy(unresolved.request, late, max(0.1, seconds)))
         came = await process.call(Effect.IDENTIFIED, serve, seconds)
+        if isinstance(came, Answered) and isinstance(came.reply.value.result, Replayed):
+            # The injected duplicate can leave before the original, which may wait for a status
+            # probe. If the duplicate granted a lease, the TTL runs from the duplicate's send time.
+            earlier = max(0.0, came.sent_true - copy_sent_true)
+            came.sent_true -= earlier
+            came.sent_at -= earlier * process.clock.rate
         unresolved.doubtful |= isinstance(came, Failed) and came.outcome is Outcome.UNKNOWN
         if isinstance(came, Answered) and process.chance.happens(OTHER_REQUEST):
             other = Request(Put(NOWHERE, b"-1"), None, unresolved.request.identity)
