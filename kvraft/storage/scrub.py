@@ -70,12 +70,12 @@ class Scrubber:
         self._salt = salt_of(directory.identity.disk_id)
         self._steps = self._pass()
 
-    def step(self, *, anew: bool) -> Damage | Progress:
-        """Verify the next piece of the node's files (blocking). `anew` restarts the scan.
+    def step(self, *, restart: bool) -> Damage | Progress:
+        """Verify the next piece of the node's files (blocking). With `restart`, start a new scan.
 
         The scan also restarts after finding damage. Raises WrongDirectory if the directory is gone.
         """
-        if anew:
+        if restart:
             self._steps = self._pass()
         found = next(self._steps, Progress.ALL_WHOLE)
         if found is not Progress.GOES_ON:

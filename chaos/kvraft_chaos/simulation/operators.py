@@ -469,7 +469,7 @@ class Operators:
             elif replaced and self._copied:
                 self._report("replaced-by-a-copy", f"{node.name}: {node.problems()}")
             if replaced and self._runs_without(node):
-                node.note("is told to join anew")
+                node.note("is told to join again")
                 self._stop(node)
                 node.wipe()
                 node.rejoin = True

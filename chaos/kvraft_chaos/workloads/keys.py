@@ -333,7 +333,7 @@ TAKE = 20
 """Maximum number of events that a watcher waits for in one call."""
 TAKE_MS = 500
 """Maximum time for which a watcher waits for events in one call."""
-ANEW_SHARE = 0.1
+REOPEN_SHARE = 0.1
 """Probability that a watcher closes its watch and resumes from the same revision on a new one."""
 CAUGHT_UP_MS = 10_000
 """Timeout for the final watch, which reads the whole history after all faults are healed."""
@@ -366,12 +366,17 @@ def _follow(chance: Random) -> Script:
     """Watch the keys continuously. Occasionally restart from revision 1 or the latest revision."""
     begins: int | None = None
     while True:
-        anew = chance.random() < ANEW_SHARE
-        argument = {"from": begins, "events": chance.randint(1, TAKE), "ms": TAKE_MS, "anew": anew}
+        reopen = chance.random() < REOPEN_SHARE
+        argument = {
+            "from": begins,
+            "events": chance.randint(1, TAKE),
+            "ms": TAKE_MS,
+            "anew": reopen,
+        }
         answer = yield Call("watch", WATCHED, argument)
         if answer.ok:
             begins = answer.result["through"] + 1
-        if chance.random() < ANEW_SHARE / TAKE:
+        if chance.random() < REOPEN_SHARE / TAKE:
             begins = chance.choice((None, 1))
 
 

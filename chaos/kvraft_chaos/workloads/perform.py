@@ -448,7 +448,7 @@ def log_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
 #
 # The call returns when `events` events have arrived and the watch has reached `until`, or after
 # `ms` milliseconds. The result must contain every event up to revision `through`. A call reuses the
-# open watch if `from` is that watch's next revision and `anew` is false.
+# open watch if `from` is that watch's next revision, unless the last field asks for a new watch.
 
 
 def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:

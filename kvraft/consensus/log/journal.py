@@ -724,9 +724,9 @@ class NodeDisk:
         """Delete the log segments whose records are all below this sequence number."""
         self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
 
-    def scrub(self, done: Callable[[Damage | Progress], None], *, anew: bool) -> None:
-        """Verify the checksums of the next chunk on disk. `anew` restarts at the first file."""
-        self._writer.submit(lambda: self._scrubber.step(anew=anew), done)
+    def scrub(self, done: Callable[[Damage | Progress], None], *, restart: bool) -> None:
+        """Verify the checksums of the next chunk on disk, or of the first if `restart` is set."""
+        self._writer.submit(lambda: self._scrubber.step(restart=restart), done)
 
     def keep_committed(self, committed: Committed) -> None:
         """Save the position of the newest committed entry in the commit index file."""

@@ -76,7 +76,7 @@ class Repair:
             self._replace_log(FIRST_INDEX if current is None else current.index)
         else:
             self._scrubbing = True
-            self._shared.disk.scrub(self._scrubbed, anew=self._is_new_pass)
+            self._shared.disk.scrub(self._scrubbed, restart=self._is_new_pass)
             self._is_new_pass = False
 
     def _poll_soon(self) -> None:

@@ -51,9 +51,9 @@ def write(node, *payloads):
 
 
 def one_pass(node):
-    found = node.scrubber.step(anew=True)
+    found = node.scrubber.step(restart=True)
     while found is Progress.GOES_ON:
-        found = node.scrubber.step(anew=False)
+        found = node.scrubber.step(restart=False)
     return found
 
 
@@ -112,7 +112,7 @@ def test_a_step_reads_little(node):
     take_snapshot(node, bytes(20 * STEP_BYTES))
     write(node, *[bytes(1_000)] * (20 * STEP_BYTES // 1_000))
 
-    steps = iter(lambda: node.scrubber.step(anew=False), Progress.ALL_WHOLE)
+    steps = iter(lambda: node.scrubber.step(restart=False), Progress.ALL_WHOLE)
 
     assert 40 <= len([*steps]) <= 44
 
@@ -120,14 +120,14 @@ def test_a_step_reads_little(node):
 def test_files_that_are_replaced_during_a_pass_are_no_damage(node):
     take_snapshot(node, bytes(3 * STEP_BYTES))
     write(node, *[bytes(STEP_BYTES)] * 3)
-    node.scrubber.step(anew=True)
+    node.scrubber.step(restart=True)
     take_snapshot(node, b"newer")
-    assert node.scrubber.step(anew=False) is Progress.GOES_ON
+    assert node.scrubber.step(restart=False) is Progress.GOES_ON
     first = node.wal.begin_segment()
     write(node, b"new")
     assert node.wal.drop_before(first) == 1
 
-    assert node.scrubber.step(anew=False) is Progress.ALL_WHOLE
+    assert node.scrubber.step(restart=False) is Progress.ALL_WHOLE
 
 
 def test_small_files_are_all_written_again_from_memory(node):

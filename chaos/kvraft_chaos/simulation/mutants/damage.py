@@ -26,8 +26,8 @@ def healed_file_not_checked() -> Patch:
     """Bug: a repaired file is assumed to be intact without being read back."""
     step = Scrubber.step
 
-    def trusting(self: Scrubber, *, anew: bool) -> Damage | Progress:
-        return Progress.ALL_WHOLE if anew else step(self, anew=False)
+    def trusting(self: Scrubber, *, restart: bool) -> Damage | Progress:
+        return Progress.ALL_WHOLE if restart else step(self, restart=False)
 
     return replaced(Scrubber, "step", trusting)
 
