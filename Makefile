@@ -1,8 +1,9 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks versions lint coverage chaos calls bench simulate protos docs clean
+.PHONY: help up down test smoke slow quick frameworks containers versions lint coverage chaos calls bench simulate protos docs clean
 
 BIN := .venv/bin
+IGNORED := --ignore tests/frameworks --ignore tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
 help: ## list the targets
@@ -22,11 +23,11 @@ test: ## run the linters, the test suite, the simulator and the chaos smoke test
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
-	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" --ignore tests/frameworks tests
+	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" $(IGNORED) tests
 
 slow: ## run the expensive tests of tools, examples and performance, which `make test` leaves out
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q -n 2 --dist worksteal -m slow --ignore tests/frameworks tests
+	@$(BIN)/pytest -q -n 2 --dist worksteal -m slow $(IGNORED) tests
 	@$(BIN)/pytest -q -m slow chaos
 
 smoke: ## run the chaos smoke tests
@@ -49,6 +50,10 @@ quick: ## run only the fast unit and property tests
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 2 --dist worksteal tests/frameworks
+
+containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_TEST_KUBE_CONTEXT is set
+	@scripts/bootstrap.sh dev
+	@$(BIN)/pytest -v tests/containers
 
 versions: ## run the fast tests with the oldest and newest dependencies, and with every installed Python
 	@scripts/versions.sh
