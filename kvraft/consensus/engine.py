@@ -248,9 +248,7 @@ class RaftEngine:
             learners=tuple(sorted(shared.configuration.learners)),
             problems=(
                 *membership.diagnostics.problems(membership.facts, leader),
-                *membership.cluster.lacking(
-                    self._links.hellos().values(), identity.command_version
-                ),
+                *membership.cluster.lacking(self._links.hellos().values()),
                 *self._links.refusals().values(),
                 *self._handshake.outdated(),
                 *self._repair.problems(),

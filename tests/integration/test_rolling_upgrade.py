@@ -185,7 +185,7 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
 def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
     machines = mixed("0.3", old)
     member, removed = machines.of("n1 n3")
-    until(lambda: {in_use(each) for each in machines.values()} == {NEWEST_VERSION}, LIMIT_S)
+    until(lambda: {in_use(each) for each in machines.values()} == {4}, LIMIT_S)
     assert code_of_rejoin_warning(member, "n3") == "UNSPECIFIED"
     assert code_of_rejoin_warning(removed, "n1") == "UNSPECIFIED"
     if member.environment is None:

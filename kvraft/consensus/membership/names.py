@@ -9,6 +9,8 @@ from kvraft.problems import COPY_ADVICE, Code, Problem
 NODE_NAME_BYTES: Final = 64
 """Maximum length of a node name, which is sent in every handshake and status response."""
 NODE_NAME_RULE: Final = f"at most {NODE_NAME_BYTES} printable ASCII characters"
+_NAMES_SINCE: Final = 4
+"""The first cluster version whose nodes report a cluster name."""
 
 
 def is_node_name(name: str) -> bool:
@@ -41,13 +43,13 @@ class ClusterName:
         self.name, self._is_agreed = name, True
         return None
 
-    def lacking(self, hellos: Collection[Hello], version: int) -> list[Problem]:
+    def lacking(self, hellos: Collection[Hello]) -> list[Problem]:
         """Return a warning if the cluster is still unnamed because some members lack `--cluster`.
 
-        The warning is suppressed while any member runs an older version than this node.
+        The warning is suppressed while any member runs a release without cluster names.
         """
         silent = [each.name for each in hellos if not each.cluster_name]
-        old = [each.name for each in hellos if each.command_version < version]
+        old = [each.name for each in hellos if each.command_version < _NAMES_SINCE]
         if self._is_agreed or not self.name or not silent or old:
             return []
         return [Code.CLUSTER_NAME_PENDING.of(cluster=self.name, members=", ".join(silent))]

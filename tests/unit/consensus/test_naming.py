@@ -27,12 +27,13 @@ def test_a_node_with_another_setting_stops_before_it_saves_anything():
 
 def test_members_without_the_setting_are_named():
     cluster, named = ClusterName("shop", print), replace(PEER, name="n3", cluster_name="shop")
-    assert cluster.lacking([PEER, named], 4) == [
+    assert cluster.lacking([PEER, named]) == [
         Code.CLUSTER_NAME_PENDING.of(cluster="shop", members="n2")
     ]
-    assert cluster.lacking([named], 4) == cluster.lacking([], 4) == []
+    assert cluster.lacking([named]) == cluster.lacking([]) == []
+    assert cluster.lacking([replace(PEER, command_version=4), named]), "kvraft 0.3 has names"
     older = replace(PEER, command_version=3)
-    assert cluster.lacking([older, named], 4) == [], "it knows no names, which an upgrade changes"
-    assert ClusterName("", print).lacking([PEER, named], 4) == []
+    assert cluster.lacking([older, named]) == [], "it knows no names, which an upgrade changes"
+    assert ClusterName("", print).lacking([PEER, named]) == []
     cluster.agree("shop")
-    assert cluster.lacking([PEER, named], 4) == []
+    assert cluster.lacking([PEER, named]) == []

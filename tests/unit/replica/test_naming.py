@@ -48,7 +48,7 @@ def test_a_missing_or_another_name_decides_nothing(rig, names):
 
 
 def test_the_name_waits_for_nodes_that_could_not_read_it(rig):
-    say(rig, "shop", "shop", "shop", version=NEWEST_VERSION - 1)
+    say(rig, "shop", "shop", "shop", version=3)
     assert settle(rig) == []
 
 
