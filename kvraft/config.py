@@ -349,7 +349,8 @@ def parser() -> argparse.ArgumentParser:
         prog="kvraft serve",
         description="Run one node in the foreground. Each option can also be set as an environment "
         "variable (--data-dir as KVRAFT_DATA_DIR) or in the TOML file given by --config (as "
-        "data_dir).",
+        "data_dir). A listener on [::]:PORT accepts IPv6 and IPv4 connections, and also works on a "
+        "machine without IPv6.",
         epilog="Example: kvraft serve --name n1 --data-dir /var/lib/kvraft "
         "--listen 127.0.0.1:4379 --peer-listen 127.0.0.1:4380 "
         "--peers n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400",

@@ -23,6 +23,7 @@ async def open_sockets(
 ) -> list[socket.socket]:
     """Open non-blocking listening sockets on every address of a host, or raise OSError.
 
+    The host `::` accepts both IPv6 and IPv4 connections, as it does for the gRPC listener.
     `segment_bytes` sets the maximum TCP segment size for both directions of each connection.
     """
     sockets: list[socket.socket] = []
@@ -36,7 +37,7 @@ async def open_sockets(
             # Allow a restart during TIME_WAIT. Binding still fails if another process is listening.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, host != "::")
             if segment_bytes is not None:
                 with contextlib.suppress(OSError):  # macOS rejects values above its default
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, segment_bytes)

@@ -29,7 +29,7 @@ from kvraft.consensus.log.journal import JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import UntestedLibraryError
 from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.transport.framing import Address, PeerListenError
+from kvraft.consensus.transport.framing import EVERY_ADDRESS, Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
@@ -375,16 +375,17 @@ def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timin
 
 
 def without_ipv6(address: Address) -> Address:
-    """Replace localhost by 127.0.0.1 if ::1 cannot be bound; keep any other address.
+    """Replace localhost or [::] by its IPv4 address if the machine has no IPv6; keep other hosts.
 
     Containers have no IPv6 by default, but their /etc/hosts maps localhost to both addresses.
     """
-    if address.host == "localhost":
+    every_4, every_6 = EVERY_ADDRESS
+    if hosts := {"localhost": ("::1", "127.0.0.1"), every_6: (every_6, every_4)}.get(address.host):
         try:
             with socket.socket(socket.AF_INET6) as probe:
-                probe.bind(("::1", 0))
+                probe.bind((hosts[0], 0))
         except OSError:
-            return Address("127.0.0.1", address.port)
+            return Address(hosts[1], address.port)
     return address
 
 

@@ -50,9 +50,10 @@ def caused_by(error: Exception, cause: Exception) -> Exception:
 
 
 @pytest.mark.parametrize(
-    ("host", "expected"), [("localhost", "127.0.0.1"), ("::1", "::1"), ("n1", "n1")]
+    ("host", "expected"),
+    [("localhost", "127.0.0.1"), ("::", "0.0.0.0"), ("::1", "::1"), ("n1", "n1")],
 )
-def test_localhost_has_one_address_where_there_is_no_ipv6(host, expected):
+def test_a_listener_falls_back_on_ipv4_where_there_is_no_ipv6(host, expected):
     with mock.patch("kvraft.node.server.socket.socket.bind", side_effect=OSError(99, "not here")):
         assert without_ipv6(Address(host, 4379)) == (expected, 4379)
 
