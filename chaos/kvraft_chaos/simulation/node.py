@@ -1,18 +1,14 @@
 """A simulated machine, which runs at most one process of the real node."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
-from typing import NoReturn, Protocol, TypeVar
-
-from pysyncobj import syncobj
+from typing import NoReturn
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.log.journal import (
-    Entry,
-    Journal,
     JournalError,
     NodeDisk,
     QueuedSnapshot,
@@ -57,140 +53,14 @@ from kvraft_chaos.simulation.disk import (
 )
 from kvraft_chaos.simulation.invariants import Invariants, LogView, Observed
 from kvraft_chaos.simulation.network import NodeNetwork, Reach
+from kvraft_chaos.simulation.node_log import DATA as DATA  # noqa: PLC0414 - a released import path
+from kvraft_chaos.simulation.node_log import LiveLog, stored_log
 from kvraft_chaos.simulation.scheduler import NodeClock, Scheduler
-
-# -- Time and random numbers in PySyncObj
-#
-# The kvraft code receives its clock and random source as arguments. PySyncObj uses the globals
-# `syncobj.monotonicTime` and `syncobj.random` instead, so the simulator replaces those globals
-# whenever it switches to another node.
-
-
-T = TypeVar("T")
-
-
-class Running(Protocol):
-    """The clock and random source of the node whose code is currently executing."""
-
-    local_time: Callable[[], float]
-    """Returns the node's monotonic time, in seconds."""
-    random: Callable[[], float]
-    """Returns this node's next random number in [0, 1)."""
-
-
-def _nobody() -> float:
-    raise AssertionError("PySyncObj asks for time or chance outside any node's step")
-
-
-class _Nobody:
-    """A placeholder clock and random source, which fail if PySyncObj uses them while no simulated
-    node is executing.
-    """
-
-    def __init__(self) -> None:
-        self.local_time: Callable[[], float] = _nobody
-        self.random: Callable[[], float] = _nobody
-
-
-_globals = vars(syncobj)
-"""PySyncObj's module globals. Updating this dict on every node step is faster than `setattr`."""
-
-
-@contextmanager
-def world_of_nodes() -> Iterator[None]:
-    """While this context is active, PySyncObj uses the running node's clock and random numbers."""
-    before = syncobj.monotonicTime, syncobj.random
-    syncobj.monotonicTime, syncobj.random = _nobody, _Nobody()
-    try:
-        yield
-    finally:
-        syncobj.monotonicTime, syncobj.random = before
-
-
-def run_as(node: Running, action: Callable[[], T]) -> T:
-    """Run `action` while PySyncObj uses the clock and random source of `node`."""
-    seen = _globals
-    before = seen["random"]
-    seen["monotonicTime"], seen["random"] = node.local_time, node
-    try:
-        return action()
-    finally:
-        seen["monotonicTime"], seen["random"] = before.local_time, before
-
-
-# -- A node's log, of a running process or on disk
-
-
-DATA = "data"
-"""The path of the data directory on every simulated disk."""
-
-
-class LiveLog:
-    """The log of a running process."""
-
-    def __init__(self, journal: Journal, stored_index: Callable[[], int] = lambda: 0) -> None:
-        """Wrap a node's Raft log. `stored_index` is a function that reads the last durable log
-        index directly from the disk.
-        """
-        self._journal = journal
-        self._stored_index = stored_index
-
-    @property
-    def first_index(self) -> int:
-        return self._journal.first_index
-
-    @property
-    def last_index(self) -> int:
-        return self._journal.last_index
-
-    @property
-    def durable_index(self) -> int:
-        """Index up to which the log would survive a power loss."""
-        journal = self._journal
-        # While the node repairs corruption by writing its log entries again, it reports only the
-        # new copies as durable. The old copies would survive a power loss too, so in that case
-        # compute the index from the disk's contents.
-        is_rewritten = journal._sequences[0] > journal.durable_sequence  # noqa: SLF001 - a check
-        return max(journal.durable_index, self._stored_index() if is_rewritten else 0)
-
-    def entry(self, index: int) -> tuple[int, bytes] | None:
-        """Return the term and command of an entry, or None if the entry is missing or corrupt."""
-        entries = self._journal.entries
-        at = index - entries[0].log_index
-        if not 0 <= at < len(entries):
-            return None
-        command, _, term = entries[at]
-        if not command:
-            found = self.between(index, index)
-            if not found:
-                return None
-            command = found[0].command
-        return term, command
-
-    def between(self, first: int, last: int) -> list[Entry]:
-        """Return the entries from `first` to `last`, or an empty list if any of them is corrupt."""
-        below = self._journal.first_index
-        try:
-            return list(self._journal.whole(first - below, last + 1 - below))
-        except StorageError:
-            return []
-
-
-def stored_log(disk: SimulatedDisk, name: str) -> LiveLog:
-    """Return the log that a restart would find, by running recovery on a copy of the disk."""
-    twin = disk.clone()
-    try:
-        directory = DataDirectory.open(twin, DATA, name, rejoin=False, new_disk_id=1)
-        log = WriteAheadLog.open(twin, directory.wal_path, disk_id=directory.identity.disk_id)
-        journal = Journal(log)
-        snapshot = SnapshotStore.open(twin, directory.snapshot_path).current
-    except StorageError:
-        return stored_log(SimulatedDisk(), name)  # Recovery failed, so treat the log as empty.
-    if snapshot is not None:
-        journal.align(snapshot.index, snapshot.term)
-        journal.on_durable(log.sequence)
-    return LiveLog(journal)
-
+from kvraft_chaos.simulation.syncobj_globals import Running as Running  # noqa: PLC0414 - as `DATA`
+from kvraft_chaos.simulation.syncobj_globals import run_as
+from kvraft_chaos.simulation.syncobj_globals import (
+    world_of_nodes as world_of_nodes,  # noqa: PLC0414 - as `DATA`
+)
 
 # -- The process of a node, with simulated disk and network
 

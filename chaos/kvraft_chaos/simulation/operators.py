@@ -36,8 +36,8 @@ from kvraft_chaos.simulation.node import (
     ClusterEnvironment,
     Settings,
     SimulatedNode,
-    stored_log,
 )
+from kvraft_chaos.simulation.node_log import stored_log
 from kvraft_chaos.simulation.world import World
 
 # -- Machines with arbitrary disks, `--peers` lists and duplicate node names

@@ -12,8 +12,9 @@ from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import ClientNetwork
 from kvraft_chaos.simulation.invariants import Invariants
 from kvraft_chaos.simulation.network import Network
-from kvraft_chaos.simulation.node import ClusterEnvironment, Settings, SimulatedNode, world_of_nodes
+from kvraft_chaos.simulation.node import ClusterEnvironment, Settings, SimulatedNode
 from kvraft_chaos.simulation.scheduler import Scheduler
+from kvraft_chaos.simulation.syncobj_globals import world_of_nodes
 
 STEP = 0.005
 """Polling interval while waiting for a condition, in seconds."""
