@@ -10,6 +10,7 @@ import pytest
 from kvraft_chaos import wall_clock
 from kvraft_chaos.cluster import ChaosCluster, Instrumentation, fill
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, execute_plan
+from kvraft_chaos.nemesis.target import Unsupported
 from kvraft_chaos.observer import NodeError
 from kvraft_client import Client
 
@@ -36,7 +37,7 @@ def injected(nodes, name, **arguments):
     """A fault for the body's time; afterwards nothing is held, and the cluster serves."""
     fault = FAULTS[name]()
     try:
-        assert not fault.inject(nodes, arguments).startswith("nobody:")
+        fault.inject(nodes, arguments)
         yield fault
     finally:
         fault.heal(nodes)
@@ -209,7 +210,8 @@ def test_a_node_without_its_disk_rejoins_and_only_one_at_a_time(nodes):
     with injected(nodes, "rejoin", node="n2"):
         assert list(nodes.nodes["n2"].directory.iterdir()) == []
         second = FAULTS["rejoin"]()
-        assert second.inject(nodes, {"node": "n3"}).startswith("nobody: n2")
+        with pytest.raises(Unsupported, match="n2 is still rejoining"):
+            second.inject(nodes, {"node": "n3"})
         second.heal(nodes)
     nodes.wait(lambda: nodes.without_disk() == [], WITHIN_S, "n2 is a member again")
     with Client(nodes.endpoint("n2"), timeout=CALL_S) as kv:

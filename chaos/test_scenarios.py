@@ -168,7 +168,7 @@ def assert_played_alike(plan, marks):
     """The simulator strikes and heals the same in the same order, but for what it lacks."""
     campaign = PlannedCampaign(plan, 1, Switches())
     assert campaign.run().violations == []
-    odd = [mark for mark in marks if mark.detail.startswith((SKIPPED, "failed", "nobody"))]
+    odd = [mark for mark in marks if mark.detail.startswith((SKIPPED, "failed"))]
     skipped = {mark.name for mark in campaign.marks.made if mark.detail.startswith(SKIPPED)}
 
     assert odd == []

@@ -51,8 +51,15 @@ def test_every_kind_strikes_and_heals_in_the_order_of_the_plan():
     assert order(campaign.marks.made) == [
         (what, name, number) for number, name in enumerate(kinds) for what in ("strike", "heal")
     ]
-    odd = ("failed", "nobody:")
-    assert [mark for mark in campaign.marks.made if mark.detail.startswith(odd)] == []
+    assert [mark for mark in campaign.marks.made if mark.detail.startswith("failed")] == []
+
+
+def test_a_rejoin_is_skipped_while_another_node_has_no_data():
+    steps = (Step(100, 900, "rejoin", {"node": "n2"}), Step(300, 100, "rejoin", {"node": "n3"}))
+
+    run = PlannedCampaign(planned(*steps), 1, Switches()).run()
+
+    assert (run.violations, run.skipped) == ([], ("rejoin: n2 is still rejoining",))
 
 
 def test_kinds_that_are_not_simulated_are_named(tmp_path, capsys):

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 
 from kvraft_chaos import wall_clock
 from kvraft_chaos.nemesis.fault import Cost, NodeOrRole, Number, ReversibleFault, resolve, taking
-from kvraft_chaos.nemesis.target import NodeDisk, Pausable, Target
+from kvraft_chaos.nemesis.target import NodeDisk, Pausable, Target, Unsupported
 
 # -- Nodes that are killed, restarted or paused
 
@@ -126,7 +126,7 @@ class PauseClient(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         clients = list(cluster.clients)
         if not clients:
-            return "nobody: this run has no client that can be paused"
+            raise Unsupported("this run has no client that can be paused")
         client = clients[int(arguments["client"]) % len(clients)]
         thing = f"paused client {client.name}"
         cluster.holds.take(thing, self)
@@ -272,7 +272,7 @@ class Rejoin(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         empty = cluster.without_disk()
         if empty:
-            return f"nobody: {empty[0]} is still rejoining"
+            raise Unsupported(f"{empty[0]} is still rejoining")
         node = resolve(cluster, arguments["node"])
         disk = cluster.disk(node)
         self.affected = (node,)

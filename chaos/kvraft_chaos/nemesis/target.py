@@ -66,7 +66,10 @@ class Pausable(Protocol):
 
 
 class Unsupported(Exception):  # noqa: N818 - the fault is skipped, which is not an error
-    """The cluster does not support the fault, which is skipped. The message gives the reason."""
+    """The fault is skipped, because the cluster does not support it or has no target for it now.
+
+    The message gives the reason.
+    """
 
 
 class Links(Protocol):

@@ -251,8 +251,9 @@ def test_faults_of_disks_and_clocks_need_a_cluster_that_has_them(name):
     assert cluster.state() == FakeTarget().state()
 
 
-def test_pause_client_does_nothing_without_clients():
-    assert FAULTS["pause-client"]().inject(FakeTarget(), {"client": 1}).startswith("nobody")
+def test_pause_client_is_skipped_without_clients():
+    with pytest.raises(Unsupported, match="no client that can be paused"):
+        FAULTS["pause-client"]().inject(FakeTarget(), {"client": 1})
 
 
 def test_a_client_on_an_event_loop_is_paused_and_resumed():
