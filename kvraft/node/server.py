@@ -65,6 +65,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kvraft")
 
+HTTP_DRAIN_S = 1.0
+"""Time that HTTP clients get to leave their connections before the node rejects requests."""
 TRANSFER_WAIT_S = 1.0
 """Time that a leader waits for its leadership transfer during shutdown."""
 DRAIN_WAIT_S = 2.0
@@ -328,7 +330,7 @@ class Server:
         """Reject new requests, transfer leadership, finish the requests in flight, and exit."""
         logger.info("stopping: draining")
         if http is not None:
-            http.drain()
+            await http.drain(HTTP_DRAIN_S)
         self._replica.stop_accepting()
         if self._engine.role is Role.LEADER:
             ended: list[NotHandedOver | None] = []

@@ -170,6 +170,10 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._room.set()
 
+    def close_after_response(self) -> None:
+        """Announce in the next response that the connection closes, and close it afterwards."""
+        self._is_last = True
+
     def finish(self) -> "asyncio.Task[None] | None":
         """Close the connection after the current response. Return the task that is sending it."""
         self._is_last = True

@@ -136,6 +136,7 @@ def page(request: Request, path: str) -> Response | None:
 # -- The server
 
 
+DRAIN_POLL_S: Final = 0.01
 Route = Callable[[Request, Query], Awaitable[Response | None]]
 
 
@@ -183,9 +184,20 @@ class HttpServer:
         self._listeners.append(listener)
         return address
 
-    def drain(self) -> None:
-        """Make /readyz fail from now on, because the node is shutting down."""
+    async def drain(self, limit_s: float) -> None:
+        """Make /readyz fail, and wait up to `limit_s` for clients to leave their connections.
+
+        The node still serves during this time. Each open connection ends with its next response,
+        so a client behind a load balancer moves to another node without a failed request.
+        """
         self._is_stopping = True
+        leaving = set(self._connections)
+        for connection in leaving:
+            connection.close_after_response()
+        loop = asyncio.get_running_loop()
+        end = loop.time() + limit_s
+        while leaving & self._connections and loop.time() < end:  # noqa: ASYNC110
+            await asyncio.sleep(DRAIN_POLL_S)
 
     async def stop(self, grace_s: float) -> None:
         """Stop accepting connections, and give pending responses `grace_s` seconds to finish."""

@@ -271,6 +271,36 @@ async def test_a_whole_address_names_the_host_too():
 
 async def test_a_node_that_drains_is_alive_and_not_ready():
     async with serving() as http:
-        http.http.drain()
+        await http.http.drain(0)
         assert (await http.ask("GET", "/readyz")).body == b"not ready: shutting down\n"
         assert (await http.ask("GET", "/livez")).status == 200
+
+
+async def test_draining_serves_the_next_request_of_an_open_connection_and_closes_it():
+    async with serving() as http:
+        reader, writer = await http.open()
+        writer.write(GET)
+        assert b"Connection: close" not in await reader.readuntil(b"alive\n")
+        draining = asyncio.create_task(http.http.drain(60))
+        assert (await http.ask("GET", "/readyz")).status == 503
+        assert not draining.done()
+
+        writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")
+        async with asyncio.timeout(30):
+            response = await reader.read()
+            await draining
+        await close(writer)
+
+    assert response.startswith(b"HTTP/1.1 201 ")
+    assert b"Connection: close" in response
+
+
+async def test_an_idle_connection_delays_draining_only_up_to_the_limit():
+    async with serving() as http:
+        reader, writer = await http.open()
+        writer.write(GET)
+        await reader.readuntil(b"alive\n")
+        async with asyncio.timeout(30):
+            await http.http.drain(0.05)
+        assert not reader.at_eof()
+        await close(writer)
