@@ -2,9 +2,9 @@
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Any
 
 import typer
 
@@ -28,14 +28,26 @@ app = Commands()
 
 
 @app.client_command("status", "kvraft status -o json", asks_each=True)
-def status(settings: Settings) -> None:
+def status(
+    settings: Settings,
+    *,
+    all_members: Annotated[
+        bool,
+        typer.Option(
+            "--all",
+            help="Also show the members that are not among the endpoints.",
+            envvar="KVRAFT_STATUS_ALL",
+        ),
+    ] = False,
+) -> None:
     """Show each node's role, log position, free space and warnings.
 
     `-o json` prints {"nodes": [...]}. Each of a node's `warnings` has a `code` for scripts; an
     unreachable node has an `error` instead. Exit status 1 if no node responds.
     """
-    with settings.client() as kv:
-        nodes = kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
+    nodes = _statuses(settings)
+    if all_members and (others := _other_endpoints(settings, nodes)):
+        nodes += _statuses(replace(settings, endpoints=",".join(others)))
     if settings.as_json:
         print_json({"nodes": [node_json(node) for node in nodes]})
     else:
@@ -44,6 +56,23 @@ def status(settings: Settings) -> None:
         warn(named_problems(nodes))
         _tell_upgrade(nodes)
     require_answer(nodes)
+
+
+def _statuses(settings: Settings) -> list[NodeStatus]:
+    with settings.client() as kv:
+        return kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
+
+
+def _other_endpoints(settings: Settings, nodes: Sequence[NodeStatus]) -> list[str]:
+    """Return the advertised endpoints of the members that are missing from `nodes`."""
+    if (informed := members_told(nodes)) is None:
+        return []
+    with replace(settings, endpoints=informed.endpoint).client() as kv:
+        members = kv.members(consistency="serializable")
+    names, asked = {node.name for node in nodes}, {node.endpoint for node in nodes}
+    return [
+        it.endpoint for it in members if it.name not in names and it.endpoint not in {"", *asked}
+    ]
 
 
 def require_answer(nodes: Sequence[NodeStatus]) -> None:

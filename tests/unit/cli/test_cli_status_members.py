@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from fake_members import FakeCluster
 
 from kvraft.cli.admin.status import members_told, print_nodes
 from kvraft.v1 import cluster_pb2
@@ -66,3 +67,38 @@ def test_the_members_are_those_of_the_newest_log():
 
     assert members_told([deposed, behind, leader, absent]) is leader
     assert members_told([absent]) is None
+
+
+@pytest.fixture
+def grown():
+    cluster = FakeCluster()
+    for name in THREE:
+        cluster.join(name)
+    yield cluster
+    cluster.stop()
+
+
+@pytest.mark.parametrize(
+    ("options", "variable", "shown"),
+    [((), "", ["n1"]), (("--all",), "", [*THREE]), ((), "true", [*THREE])],
+)
+def test_all_adds_the_members_beyond_the_endpoints(
+    kvraft, grown, monkeypatch, *, options, variable, shown
+):
+    monkeypatch.setenv("KVRAFT_STATUS_ALL", variable)
+    first = grown.nodes["n1"]
+    tell(first, voters=THREE)
+    result = kvraft("status", "--endpoints", first.endpoint, "-o", "json", *options)
+
+    assert [each["name"] for each in json.loads(result.stdout)["nodes"]] == shown
+
+
+def test_all_shows_a_stopped_member_once(kvraft, grown):
+    first, second, _ = grown.nodes.values()
+    tell(first, voters=THREE)
+    second.stop()
+    result = kvraft(
+        "status", "--endpoints", f"{first.endpoint},{second.endpoint}", "--all", "--json"
+    )
+
+    assert ["error" in each for each in json.loads(result.stdout)["nodes"]] == [False, True, False]
