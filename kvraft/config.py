@@ -23,7 +23,7 @@ from kvraft.consensus.transport.framing import (
     Address,
     read_address,
 )
-from kvraft.formats.cluster_name import RULE, is_name
+from kvraft.formats.cluster_name import RULE, abbreviated, is_name
 from kvraft.formats.pem import without_keys
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import text_of
@@ -44,7 +44,7 @@ OTHER_VARIABLES = re.compile(
     # The first line of the pattern matches kvraft's own variables that are not node settings. The
     # second line matches the variables that Kubernetes sets for a service named kvraft.
     r"KVRAFT_(ENDPOINTS|TLS_(CA|CERT|KEY)|LOCK|FENCE|GOES_ON|CHAOS_.*|OTHER_PYTHON|REGENERATE"
-    r"|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
+    r"|STATUS_ALL|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
 )
 """Known KVRAFT_ variables that are not node settings."""
 CLIENTS_TLS = ("KVRAFT_TLS_CA", "KVRAFT_TLS_CERT", "KVRAFT_TLS_KEY")
@@ -139,7 +139,7 @@ def _cluster_name(value: object, *, option: str) -> str:
         raise ConfigError(f"{option}: the value is empty; give a cluster name, or omit the setting")
     if not is_name(name):
         raise ConfigError(f"{option}: {RULE}; got {name!r}")
-    return name
+    return abbreviated(name)
 
 
 def _host_names(value: object, *, option: str) -> list[str]:
@@ -214,7 +214,8 @@ SETTINGS = {each.name: each for each in (
     Setting("name", NODE_NAME, "This node's unique member name. With --single, it defaults to n1.",
             required=True),
     Setting("cluster", CLUSTER_NAME,
-            "Cluster name. The node rejects peers that belong to a cluster with another name."),
+            "Cluster name. The node rejects peers that belong to a cluster with another name. A "
+            "name of more than 63 characters is abbreviated with a hash."),
     Setting("data_dir", DIRECTORY,
             "Directory for the Raft log, the snapshots and the node metadata.", required=True),
     Setting("listen", LISTENER, "Address of the gRPC listener for clients.",

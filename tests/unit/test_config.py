@@ -82,6 +82,17 @@ def test_a_cluster_cannot_be_called_that(name):
         load(GOOD, {"KVRAFT_CLUSTER": name})
 
 
+def test_only_a_name_that_exceeds_the_handshake_is_abbreviated():
+    def stored(name):
+        return load(GOOD, {"KVRAFT_CLUSTER": name}).cluster
+
+    longest = f"kvraft.{'n' * 56}"
+
+    assert stored(longest) == longest
+    assert stored(f"{longest}a") == f"kvraft.{'n' * 43}-5f9c1d205c81"
+    assert stored(f"{longest}a") != stored(f"{longest}b")
+
+
 def test_a_variable_for_the_name_that_holds_none_is_refused():
     with pytest.raises(ConfigError, match="--cluster: the value is empty; give a cluster name"):
         load(GOOD, {"KVRAFT_CLUSTER": ""})
