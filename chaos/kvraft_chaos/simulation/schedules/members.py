@@ -24,7 +24,7 @@ that it was removed.
 """
 
 
-def _begin(world: World, names: str) -> Cluster:
+def bootstrapped(world: World, names: str) -> Cluster:
     """Bootstrap a cluster of the named members, with A as the leader."""
     cluster = Cluster(world, names)
     cluster.boot()
@@ -51,7 +51,7 @@ def _split(world: World, side: Iterable[str], other: Iterable[str]) -> None:
             world.cut(one, two)
 
 
-def _serves(world: World) -> bool:
+def serves(world: World) -> bool:
     """Return whether the cluster acknowledges a write within a few seconds."""
     end = world.now + 2 * SETTLE_S
     while world.now < end:
@@ -86,7 +86,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     """A leader must commit an entry of its own term before it changes the membership. See the 2015
     correction to the Raft thesis, and jgroups-raft #38.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D")
     _learners(cluster, "E")
     for link in ("AB", "AC", "AD", "BD"):
@@ -111,13 +111,13 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.heal()
     world.hold_timers("D", "E")
     world.until(lambda: world.leads("A") and world["A"].term > term)
-    return findings(does_not_serve=not _serves(world))
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=5, settings=REAL, guards={"members_on_append": "leader-completeness"})
 def a_follower_forgets_that_changes_were_committed(world: World) -> Findings:
     """Followers must not elect a second leader under an outdated membership (etcd #2397, #7625)."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     _learners(cluster, "DE")
     world.cut_off("C")
     world.until(lambda: len(cluster.voters) == 5)
@@ -138,7 +138,7 @@ def two_changes_are_asked_for_at_once(world: World) -> Findings:
     """A second membership change must be rejected until the first is committed. PySyncObj's own
     membership code allows both.
     """
-    cluster = _begin(world, "ABCDE")
+    cluster = bootstrapped(world, "ABCDE")
     first, second = cluster.remove("A", "D"), cluster.remove("A", "E")
     reasons = [_reason(world, first), _reason(world, second)]
     return findings(both_taken=reasons != [None, Reason.OVERLOAD])
@@ -146,7 +146,7 @@ def two_changes_are_asked_for_at_once(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_disk_that_comes_back_is_a_change_too(world: World) -> Findings:
-    cluster = _begin(world, "ABCDE")
+    cluster = bootstrapped(world, "ABCDE")
     world.wipe("E")
     world["E"].rejoin = True
     for name in "BCD":
@@ -160,7 +160,7 @@ def a_disk_that_comes_back_is_a_change_too(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_disk_comes_back_during_a_change(world: World) -> Findings:
-    cluster = _begin(world, "ABCDE")
+    cluster = bootstrapped(world, "ABCDE")
     # Commit one write first, because a new leader proposes nothing else until the first entry of
     # its term is committed.
     write = world.write("A")
@@ -185,31 +185,31 @@ def the_leader_is_lost_while_it_removes_a_voter(world: World) -> Findings:
     In a nats-server bug (2026), a node whose log ended with its own removal neither campaigned nor
     voted.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D")
     world.run(0.4)
     _split(world, "A", "BC")
     cluster.remove("A", "D")
     world.run(0.1)
     world.crash("A")
-    return findings(does_not_serve=not _serves(world))
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
 def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
     """A lagging node must vote for a new member that it does not know yet (octo-im #43)."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world.crash("C")
     cluster.grow("D")
     cluster.shrink("B")
     world.crash("A", "B")
     world.restart("C")
-    return findings(does_not_serve=not _serves(world))
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
 def one_that_lags_knows_the_candidates_name_with_another_disk(world: World) -> Findings:
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world.crash("C")
     cluster.grow("D")
     cluster.shrink("B")
@@ -217,14 +217,14 @@ def one_that_lags_knows_the_candidates_name_with_another_disk(world: World) -> F
     cluster.shrink("D")
     world.crash("A", "D")
     world.restart("C")
-    return findings(does_not_serve=not _serves(world))
+    return findings(does_not_serve=not serves(world))
 
 
 # -- Changes that are not committed
 
 
 def _overwritten(world: World, *, by_snapshot: bool) -> Findings:
-    cluster = _begin(world, "ABCDE")
+    cluster = bootstrapped(world, "ABCDE")
     world.cut_off("A")
     cluster.remove("A", "E")
     world.run(0.05)
@@ -234,7 +234,7 @@ def _overwritten(world: World, *, by_snapshot: bool) -> Findings:
     for name in "BCDE":
         world.reset("A", name)
     if by_snapshot:
-        _serves(world)
+        serves(world)
         _snapshot(world, *"BCDE")
     world.heal()
     world.run(1.0)
@@ -259,16 +259,16 @@ def a_change_is_replaced_by_the_leaders_snapshot(world: World) -> Findings:
 @schedule(size=4, settings=REAL)
 def all_restart_with_their_first_settings(world: World) -> Findings:
     """A restart must not undo promotions or removals (etcd #19557, #19563, #20995)."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D")
     _snapshot(world, "A")
     cluster.shrink("C")
-    _serves(world)
+    serves(world)
     _snapshot(world, "B")
     lose_unsynced(world, *"ABCD")
     world.restart(*"ABD")
     wrong = [name for name in "ABD" if _voters(world, name) != "ABD"]
-    return findings(old_members=wrong, does_not_serve=not _serves(world))
+    return findings(old_members=wrong, does_not_serve=not serves(world))
 
 
 # -- Learners
@@ -279,13 +279,13 @@ def a_learner_never_comes(world: World) -> Findings:
     """A learner that never starts must not be promoted (etcd #15096). It must not count towards the
     quorum, and must be removable (etcd #3477).
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.join("D", "A")
     cluster.add("A", "D")
     world.run(SETTLE_S)
     promoted = "D" in cluster.voters
     world.crash("C")
-    stuck = not _serves(world) or _reason(world, cluster.remove("A", "D")) is not None
+    stuck = not serves(world) or _reason(world, cluster.remove("A", "D")) is not None
     return findings(promoted=promoted, does_not_serve=stuck)
 
 
@@ -294,7 +294,7 @@ def one_voter_waits_for_two_learners(world: World) -> Findings:
     """A single-node cluster must not grow to just two voters (etcd #6420), and an address change
     must not promote a learner (etcd #21736).
     """
-    cluster = _begin(world, "A")
+    cluster = bootstrapped(world, "A")
     _learners(cluster, "B")
     world.crash("B")
     world["B"].addresses = replace(world["B"].addresses, own=cluster.new_address("B"))
@@ -311,7 +311,7 @@ def the_first_node_restarts_alone_after_it_has_grown(world: World) -> Findings:
     """While replaying its log, the founding node must not act as a single-node cluster again
     (nats-server, 2026).
     """
-    cluster = _begin(world, "A")
+    cluster = bootstrapped(world, "A")
     cluster.grow("B", "C")
     world.run(0.1)
     lose_unsynced(world, *"ABC")
@@ -327,7 +327,7 @@ def the_first_node_restarts_alone_after_it_has_grown(world: World) -> Findings:
 
 @schedule(size=2, settings=REAL, guards={"lone_vote_durable": "leads-a-term-twice"})
 def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
-    cluster = _begin(world, "A")
+    cluster = bootstrapped(world, "A")
     _learners(cluster, "B")
     world.crash("A")
     world["A"].speed.extra = 0.5
@@ -344,7 +344,7 @@ def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
 @schedule(size=4, settings=replace(REAL, flow=Flow(append_bytes=2_500, window_appends=1)))
 def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
     """The leader dials a joining node before that node has learned the cluster ID."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     for _ in range(100):
         world.write("A")
         world.run(0.01)
@@ -371,7 +371,7 @@ def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
 @schedule(size=6, settings=REAL)
 def a_member_is_added_while_another_is_down(world: World) -> Findings:
     """Adding a member must succeed while a minority is down (etcd #16798, #21667)."""
-    cluster = _begin(world, "ABCDE")
+    cluster = bootstrapped(world, "ABCDE")
     world.crash("E")
     cluster.join("F", "B")
     world.restart("F")
@@ -382,12 +382,12 @@ def a_member_is_added_while_another_is_down(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL)
 def a_learner_has_too_little_memory(world: World) -> Findings:
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world["D"].memory_limit = 32 << 20
     _learners(cluster, "D")
     world.run(SETTLE_S)
     told = Code.PROMOTION_NEEDS_MEMORY in {it.code for it in application(world["A"]).problems()}
-    found = findings(promoted="D" in cluster.voters or not told, does_not_serve=not _serves(world))
+    found = findings(promoted="D" in cluster.voters or not told, does_not_serve=not serves(world))
     world["D"].memory_limit = 1 << 50
     world.until(lambda: "D" in cluster.voters, SETTLE_S)
     return found
@@ -399,7 +399,7 @@ def a_learner_has_too_little_memory(world: World) -> Findings:
 @schedule(size=4, settings=REAL)
 def the_leader_is_removed(world: World) -> Findings:
     """A removed leader must not stay in office and serve stale reads (etcd #22652)."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world["D"].memory_limit = 32 << 20  # With too little memory, D stays a learner.
     _learners(cluster, "D")
     world.transfer("A", "D")
@@ -416,7 +416,7 @@ def the_leader_is_removed(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def the_node_with_the_newest_data_is_not_removed(world: World) -> Findings:
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world["B"].speed.extra = 1.5
     world.write("A")
     world.run(0.6)
@@ -431,7 +431,7 @@ def removed_nodes_come_back(world: World) -> Findings:
     """Removed nodes must not disrupt the cluster (hashicorp/raft #524), and their votes must not
     count (nats-server, 2026).
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D", "E")
     world.lead("D")
     world.crash("A", "B")
@@ -455,17 +455,17 @@ def removed_nodes_come_back(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def a_removal_is_taken_back(world: World) -> Findings:
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.shrink("C")
     world.until(lambda: world["C"].process is None, SETTLE_S)
     cluster.grow("C")
     world.crash("A")
-    return findings(does_not_serve=not _serves(world))
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=3, settings=REAL)
 def a_name_is_added_again_while_its_removed_node_runs(world: World) -> Findings:
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.shrink("C")
     cluster.add("A", "C")
     world.run(SETTLE_S)
@@ -478,13 +478,13 @@ def a_name_is_added_again_while_its_removed_node_runs(world: World) -> Findings:
 @schedule(size=3, settings=REAL)
 def members_move_one_after_the_other(world: World) -> Findings:
     """Members change their addresses one at a time, without updating the other nodes' settings."""
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     for name in "BCA":
         world.crash(name)
         world[name].addresses = replace(world[name].addresses, own=cluster.new_address(name))
         world.restart(name)
         world.run(2 * SETTLE_S)
-    return findings(address_lost=not cluster.is_recorded("ABC"), does_not_serve=not _serves(world))
+    return findings(address_lost=not cluster.is_recorded("ABC"), does_not_serve=not serves(world))
 
 
 @schedule(size=3, settings=REAL)
@@ -492,7 +492,7 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     """A member's old address is announced while the leader is dialing the new address. The leader
     must record the address that it actually connected to.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     leader, old, new = world["A"], world["B"].addresses.own, cluster.new_address("B")
     world.crash("B")
     world["B"].addresses = replace(world["B"].addresses, own=new)
@@ -517,7 +517,7 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
     A, B and C are configured with each other's new addresses. D and E each know the new address of
     only one other member.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABCDE")
     at = {name: cluster.new_address(name) for name in "ABCDE"}
@@ -527,7 +527,7 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
         world[name].addresses = Addresses(at[name], join=at[member])
     world.restart(*"ABCDE")
     world.run(3 * SETTLE_S)
-    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
+    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not serves(world))
 
 
 @schedule(size=3, settings=REAL)
@@ -535,14 +535,14 @@ def all_members_move_and_join_by_an_alias(world: World) -> Findings:
     """The cluster must recover if all members restart at new addresses, and reach each other
     through host name aliases.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     world.crash(*"ABC")
     at = {name: cluster.new_address(name) for name in "ABC"}
     for name, member in ("AB", "BA", "CB"):
         world[name].addresses = Addresses(at[name], join=at[member].upper())
     world.restart(*"ABC")
     world.run(2 * SETTLE_S)
-    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
+    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not serves(world))
 
 
 @schedule(size=5, settings=REAL)
@@ -550,7 +550,7 @@ def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
     """If a leader has no address in its own configuration, it must give joining nodes the address
     that the Raft log records for it.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D")
     world.lead("D")
     local = process(world, "D").engine._membership.local  # noqa: SLF001 - the network needs the address
@@ -567,7 +567,7 @@ def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
     """An empty node from another cluster connects by mistake, and must not replace the stopped
     member that has the same name.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     disk_id = application(world["A"]).machine.members["C"].disk_id
     world.wipe("C")
     world["C"].rejoin = True
@@ -582,7 +582,7 @@ def copies_at_new_addresses_leave_the_originals_alone(world: World) -> Findings:
     """Copies of A, B and D start at new addresses. They must not dial the original C and E, whose
     addresses are still in their logs.
     """
-    cluster = _begin(world, "ABC")
+    cluster = bootstrapped(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABD")
     at = {name: cluster.new_address(name) for name in "ABCD"}
@@ -592,4 +592,4 @@ def copies_at_new_addresses_leave_the_originals_alone(world: World) -> Findings:
     world.restart(*"ABD")
     world.run(3 * SETTLE_S)
     reached = [name for name in "CE" if world.network.is_up("A", name)]
-    return findings(original_dialled=reached, does_not_serve=not _serves(world))
+    return findings(original_dialled=reached, does_not_serve=not serves(world))
