@@ -149,16 +149,25 @@ class Code(Enum):
     """A node starts on an empty directory without `--rejoin`, but another member has data."""
     RESTORE_CLUSTER_EXISTS = (
         "{peer} {detail}",
-        "to join that cluster, start this node on an empty directory with --rejoin; to replace its "
-        "data with the backup, stop and restore all nodes",
+        "to join that cluster, start this node on an empty directory with --rejoin, or with --join "
+        "if the members have changed; to replace its data with the backup, stop and restore all "
+        "nodes",
     )
     """A node starts with `--restore`, but another member already has a cluster's data."""
     MEMBERS_CHANGED = (
         "{peer} has the data of cluster {cluster_id}",
-        "to rejoin that cluster, start this node with --join and the address of a current "
-        "member{detail}",
+        "to rejoin that cluster, remove any --single or `rejoin = false` setting, and start this "
+        "node with --join and the address of a current member{detail}",
     )
     """A node has no data, and its `--peers` list is outdated because the membership has changed."""
+    LISTENING_FOR_MEMBERS = "the node first waits briefly for members of an existing cluster"
+    """An empty or restored node delays its bootstrap, in case it belongs to a running cluster."""
+    NOT_LISTED = (
+        "{node} has no data, and {peer} does not list it as a member",
+        "if {node} was removed, stop it, or add it again with `kvraft member add "
+        "{node}={address}`; otherwise give all nodes the same --peers",
+    )
+    """A node has an empty data directory, and a member in its `--peers` does not know its name."""
     JOIN_UNREACHABLE = "{node} cannot reach its --join address {address}"
     """A new node cannot reach the address given with `--join`."""
     NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
@@ -286,10 +295,12 @@ class Code(Enum):
     )
     """A node of a multi-node cluster runs without an explicit `rejoin` setting."""
     REJOIN_UNSET_AFTER_GROWTH = (
-        "this store has grown beyond one node, and its settings do not have rejoin = true: if this "
-        "node's directory were ever missing, the node would bootstrap a separate, empty store"
+        "the cluster has grown beyond its initial size of {initial_members}, and the settings do "
+        "not have rejoin = true: if the initial members ever started without their data, they "
+        "could bootstrap a second, empty store",
+        "set rejoin = true, and restart the node",
     )
-    """A node that started alone now has peers, but runs without `rejoin = true`."""
+    """An initial member of a cluster that has grown runs without `rejoin = true`."""
     SHARED_CA = (
         "--peer-tls-ca and --client-tls-ca share a CA: anybody with a client certificate can pose "
         "as a node, and change or destroy everything",

@@ -246,6 +246,7 @@ class RaftEngine:
             counters=dict(shared.counters),
             voters=tuple(sorted(shared.configuration.voters)),
             learners=tuple(sorted(shared.configuration.learners)),
+            bootstrap_size=identity.bootstrap_size,
             problems=(
                 *membership.diagnostics.problems(membership.facts, leader),
                 *membership.cluster.lacking(self._links.hellos().values()),

@@ -92,6 +92,10 @@ class ConsensusStatus:
     voters: tuple[str, ...] = ()
     """Sorted names of the voters according to this node's log; empty while they are unknown."""
     learners: tuple[str, ...] = ()
+    bootstrap_size: int = 0
+    """Number of initial members with which this node would bootstrap a cluster automatically if its
+    disk were empty; 0 with `rejoin = true`.
+    """
 
 
 class Committed(NamedTuple):

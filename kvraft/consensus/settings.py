@@ -51,6 +51,14 @@ class Timing:
     """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
     """A newly bootstrapped node reconnects to its peers if it finds no leader for this long."""
+    listen_ms: int = 2_000
+    """How long a single or restored node listens for members of an existing cluster before it
+    bootstraps. It must exceed `handshake_ms`, and `refused_redial_ms` with its jitter.
+    """
+    brief_listen_ms: int = 200
+    """The same wait for an empty node with `--peers`. It covers a few times `redial_ms`."""
+    claim_ms: int = 5_000
+    """A member of another cluster counts as running for this long after it dialled this node."""
     rotation_ms: int = 10_000
     """Timeout for a disk ID rotation, which normally takes milliseconds. During a rotation, a node
     refuses newly started peers that have an old disk ID, because they may run on copied disks. The
@@ -187,6 +195,10 @@ class Switches:
     """If disabled, followers wait for the election timeout even if the leader has disconnected."""
     hear_all: bool = True
     """If disabled, a node with an empty disk votes before it has connected to all members."""
+    listen_first: bool = True
+    """If disabled, a single or restored node bootstraps before existing members can dial it."""
+    yield_to_cluster: bool = True
+    """If disabled, a second store keeps serving when the cluster that it displaced dials it."""
     keep_committed: bool = True
     """If disabled, a node does not save its commit index, and so forgets it in a restart."""
     compare_names: bool = True

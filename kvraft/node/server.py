@@ -184,7 +184,10 @@ class Server:
         """Start listening for peers and dial them. Return text for the startup log message."""
         config, identity = self._config, self._disk.directory.identity
         if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
-            logger.warning("creating a new, empty store in %s", config.data_dir.absolute())
+            unless = ", unless an existing cluster dials this node" if config.peer_listen else ""
+            logger.warning(
+                "creating a new, empty store in %s%s", config.data_dir.absolute(), unless
+            )
         if config.peer_listen is None:
             return ALONE
         await self._transport.start(self._engine)
@@ -212,8 +215,6 @@ class Server:
     def _problems(self) -> Iterator[Problem]:
         yield from self._warnings
         yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._set_aside if Path(it).exists())
-        if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
-            yield Code.REJOIN_UNSET_AFTER_GROWTH.of()
         yield from self._settings.problems()
         yield from self._certificates.problems()
         yield from self._served.problems()
@@ -295,6 +296,7 @@ class Server:
             term_starts=disk.term_starts,
             memory_limit=memory_limit,
             addresses=config.addresses,
+            bootstrap_size=0 if config.rejoin else len(config.peers) or 1,
         )
         return RaftEngine(
             config.name,
@@ -491,9 +493,12 @@ def _serve(
 
 
 def _is_alone(config: ServerConfig) -> bool:
-    """Return whether both the settings and the stored data show a single-node cluster."""
-    has_grown = config.peer_listen is not None and len(metadata_of(config).addresses) > 1
-    return config.is_single and not has_grown
+    """Return whether this node is its cluster's only member.
+
+    The stored member list takes precedence, because the cluster may have grown or shrunk.
+    """
+    members = metadata_of(config).addresses
+    return members.keys() == {config.name} if members and config.peer_listen else config.is_single
 
 
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:

@@ -55,6 +55,7 @@ from kvraft.replica.forwarding import (
     Report,
     decode,
 )
+from kvraft.replica.growth import growth_warnings, unsafe_growth
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
 from kvraft.replica.leader_state import LeaderState
 from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
@@ -404,7 +405,9 @@ class Replica:
         )
         learners = self._leading.reconfiguration.problems() if self._leading else ()
         of_leader = (*self._throttle.problems(), *learners)
-        return (*self.consensus.status().problems, *of_leader, *short, *self._host_problems())
+        status = self.consensus.status()
+        of_host = (*self._host_problems(), *growth_warnings(status))
+        return (*status.problems, *of_leader, *short, *of_host)
 
     # -- called by the driver
 
@@ -642,14 +645,19 @@ class Replica:
             return
         self._enqueue(forward.command, deadline, reply)
 
+    def _reconfigure(self, wanted: Configure, deadline: float, done: Done) -> None:
+        status, heard = self.consensus.status(), self.reports.heard(self.now())
+        if self._leading is None:
+            done(BUSY)
+        elif denied := unsafe_growth(self.machine.configuration, wanted, status, heard):
+            done(denied)
+        else:
+            self._leading.reconfiguration.request(self.machine, wanted, deadline, done)
+
     def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
         machine, kind = self.machine, command.__class__
         if kind is Configure:
-            if self._leading:
-                wanted = cast("Configure", command)
-                self._leading.reconfiguration.request(machine, wanted, deadline, done)
-            else:
-                done(BUSY)
+            self._reconfigure(cast("Configure", command), deadline, done)
             return
         denied = self.admission.check(command, machine)
         if denied is not None:

@@ -27,6 +27,14 @@ def voters(kv):
     return {each.name for each in kv.members() if not each.is_learner}
 
 
+def begin_alone(machine):
+    machine.serve("--single", "--rejoin")
+    machine.says("serving clients")
+    with machine.client() as kv:
+        kv.begin_cluster()
+        kv.get("any")
+
+
 def grow(kv, machines, names, member, *extra):
     new = [machines.get(name) or machines.add(name, name) for name in names.split()]
     kv.add_members({each.name: each.peer for each in new})
@@ -42,8 +50,7 @@ def remove(kv, machine):
 
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
     """With `-s` it prints the longest gap between two writes."""
-    machines["n1"].serve("--single", "--rejoin", "false")
-    machines.serve("n1")
+    begin_alone(machines["n1"])
     traffic = Traffic(machines["n1"].endpoint, discover=True, pause_s=0.5)
     ended, written_at = Event(), []
 
@@ -119,7 +126,7 @@ def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machi
 
 def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines):
     n1, n2, _ = machines.values()
-    n1.serve("--single", "--rejoin", "false")
+    begin_alone(n1)
     with n1.client() as kv:
         kv.add_members({"n2": str(free_addresses(1)[0])})
     n2.join(n1)

@@ -97,6 +97,10 @@ class Settings:
     bounds: Bounds = WIDE
     replica: bool = False
     """Whether nodes run the real kvraft state machine instead of the minimal test state machine."""
+    heeds_rejoin: bool = False
+    """Whether the lack of `--rejoin` restricts a node's growth, and makes it yield to another
+    cluster. Most runs set that option only after a disk loss.
+    """
     segment_bytes: int = 16 << 10
     """Size of a log segment. It is small so that short runs create several segments."""
 
@@ -246,6 +250,7 @@ class Process:
             committed=None if mark is None else Committed(*mark),
             term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
             addresses=node.addresses,
+            bootstrap_size=len(node.peers) if settings.heeds_rejoin and not node.rejoin else 0,
         )
         self.engine = RaftEngine(
             node.name,

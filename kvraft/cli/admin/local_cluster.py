@@ -482,8 +482,9 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     environment = {
         name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
     }
-    # Let empty nodes form a new cluster without waiting for `kvraft bootstrap`.
-    environment[f"{PREFIX}REJOIN"] = "false"
+    # Let empty nodes form a new cluster without waiting for `kvraft bootstrap`. A single node can
+    # grow only with `rejoin`, so `wait_until_ready` bootstraps it.
+    environment[f"{PREFIX}REJOIN"] = "true" if len(cluster.nodes) == 1 else "false"
     try:
         node.directory.mkdir(parents=True, exist_ok=True)
         with node.log.open("ab") as log, (node.directory / "pid").open("w") as file:

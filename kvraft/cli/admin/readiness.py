@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
@@ -20,7 +21,7 @@ from kvraft.cli.admin.local_cluster import (
 from kvraft.problems import Code
 from kvraft.storage.errors import REJOIN_TAG
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
-from kvraft_client import Client, NodeStatus
+from kvraft_client import Client, KvraftError, NodeStatus
 
 START_WAIT_S = 30.0
 """Startup fails if no node makes progress for this long. Loading much data can take minutes."""
@@ -43,6 +44,7 @@ def wait_until_ready(
     with stopped_on_failure(started):
         while True:
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
+            _bootstrap_single(cluster, answers[cluster.nodes[0]])
             lacking = [node for node, answer in answers.items() if not _is_ready(answer)]
             late = patience.is_over({node: answers[node] for node in lacking})
             starting = any(answers[node].error and node.pid() for node in lacking)
@@ -66,6 +68,15 @@ def wait_until_ready(
 def statuses(cluster: LocalCluster) -> list[NodeStatus]:
     with Client(cluster.endpoints) as client:
         return client.status(timeout=PROBE_S)
+
+
+def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
+    """Bootstrap a cluster of one node if that node waits on an empty data directory."""
+    is_empty = any(each.code == Code.DIRECTORY_EMPTY.name for each in answer.warnings)
+    if is_empty and len(cluster.nodes) == 1:
+        # After a failure, the next poll tries again or reports the node's last log line.
+        with Client(cluster.endpoints) as client, suppress(KvraftError):
+            client.begin_cluster(timeout=PROBE_S)
 
 
 def _is_ready(answer: NodeStatus) -> bool:

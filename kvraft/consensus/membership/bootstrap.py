@@ -3,15 +3,24 @@
 Normally, the node must have connected to all members and found that none has existing data. It
 stores the IDs of their data directories before it votes. If a bootstrap was interrupted, it is
 enough that another member has already stored this node's ID.
+
+The settings do not list members that were added later. An empty or restored node therefore first
+listens for such members, which keep dialling it.
 """
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.links import Links
+from kvraft.consensus.membership.claims import Claims
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
+
+NO_MAJORITY: Final = (
+    "a majority of the members must be reachable; if only one machine is left, start its node on "
+    "an empty directory with --single --restore FILE, and add members later"
+)
 
 
 class InitialMembers(NamedTuple):
@@ -22,17 +31,18 @@ class InitialMembers(NamedTuple):
 class BootstrapCheck:
     """Decides from the peers' handshakes whether a node with no data may bootstrap a cluster."""
 
-    def __init__(self, shared: Shared, links: Links) -> None:
+    def __init__(self, shared: Shared, links: Links, claims: Claims) -> None:
         self._shared = shared
         self._links = links
-        self.stranger: Hello | None = None
-        """The latest handshake from an unknown cluster that lists this node as a member."""
+        self.claims = claims
 
     def members(self, mine: Hello, without: Collection[str] | None = None) -> InitialMembers | None:
         """Return the initial members of the new cluster, or None if it cannot bootstrap yet.
 
         An operator can force the bootstrap to go ahead without the members listed in `without`.
         """
+        if self._claimed(mine):
+            return None
         heard = self._heard()
         for hello in heard.values():
             counted = hello.members.get(mine.name) == mine.disk_id
@@ -47,6 +57,8 @@ class BootstrapCheck:
 
     def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[Problem]:
         """Return the problems that prevent this node from bootstrapping a cluster."""
+        if unlisted := self.unlisted(mine):
+            return unlisted
         heard, refusals = self._heard(), self._links.refusals()
         found = []
         for peer in self._shared.peers:
@@ -59,13 +71,35 @@ class BootstrapCheck:
             elif peer not in heard and peer not in (without or ()):
                 code = Code.RESTORE_MEMBER_ABSENT if mine.origin else Code.MEMBER_ABSENT
                 found.append(code.of(peer=peer))
-        if self.stranger is not None:
-            found.append(members_changed(self.stranger))
+        found += self._claimed(mine)
         if without is None and not any(hello.origin for hello in (mine, *heard.values())):
             back = sorted(hello.name for hello in (mine, *heard.values()) if hello.rejoining)
             if back:
                 found.append(Code.MEMBERS_AWAIT_DATA.of(members=", ".join(back)))
+        if not found and without is None and self.claims.must_listen(mine):
+            found.append(Code.LISTENING_FOR_MEMBERS.of())
         return found
+
+    def unlisted(self, mine: Hello) -> list[Problem]:
+        """Return a problem if this node is empty, and a peer refuses it as a non-member."""
+        return [
+            Code.NOT_LISTED.of(node=mine.name, peer=peer, address=mine.address or "HOST:PORT")
+            for peer, refusal in self._links.refusals().items()
+            if refusal.is_about(mine.name, Code.NOT_A_MEMBER) and not mine.origin
+        ][:1]
+
+    def _claimed(self, mine: Hello) -> list[Problem]:
+        """Return a problem if an existing cluster lists this node as a member.
+
+        A restore continues once that cluster has stopped. An empty node keeps waiting.
+        """
+        other = self.claims.current if mine.origin else self.claims.newest
+        if other is None:
+            return []
+        if mine.origin:
+            data = _data_of(other, mine.name)
+            return [Code.RESTORE_CLUSTER_EXISTS.of(peer=other.name, detail=data)]
+        return [members_changed(other)]
 
     def _has_others(self, mine: Hello) -> bool:
         others = [one for one in self._links.seen() if one.members.get(mine.name) != mine.disk_id]

@@ -65,7 +65,7 @@ class Handshake:
         if Effect.RECORD_HELLO in effects:
             self._links[name].seen = hello
         if Effect.RECORD_STRANGER in effects:
-            self._membership.bootstrap_check.stranger = hello
+            self._membership.on_stranger(hello)
         if Effect.DIAL_JOIN in effects:
             self._shared.runtime.dial_now(ANY_MEMBER)
         if Effect.CHALLENGE_HOLDER in effects:

@@ -37,6 +37,8 @@ class NodeIdentity:
     next_disk_id: int = 0
     """The ID that this node's disk will have after the pending disk ID rotation; 0 if none."""
     addresses: Addresses = field(default_factory=Addresses)
+    bootstrap_size: int = 0
+    """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
 
 
 class Directory(Protocol):

@@ -12,7 +12,8 @@ from typing import Final, NoReturn
 from kvraft.consensus.interface import Hello, Listed
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Members, payload_of
-from kvraft.consensus.membership.bootstrap import BootstrapCheck, InitialMembers
+from kvraft.consensus.membership.bootstrap import NO_MAJORITY, BootstrapCheck, InitialMembers
+from kvraft.consensus.membership.claims import Claims
 from kvraft.consensus.membership.config_log import Configurations
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE, Diagnostics
 from kvraft.consensus.membership.disks import DiskTable
@@ -50,7 +51,8 @@ class Membership:
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
-        self.bootstrap_check = BootstrapCheck(shared, links)
+        self._claims = Claims(shared, is_unattended=identity.bootstrap_size > 0)
+        self.bootstrap_check = BootstrapCheck(shared, links, self._claims)
         self.diagnostics = Diagnostics(
             shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
@@ -267,6 +269,12 @@ class Membership:
             self._shared.runtime.event(f"{self._shared.name} {REMOVED_ADVICE}", warning=True)
             self._shared.runtime.leave()
 
+    def on_stranger(self, hello: Hello) -> None:
+        """Handle the handshake of another cluster's node that lists this node as a member."""
+        self._claims.add(hello)
+        if reason := self._claims.second_store(self.hello()):
+            self._contradicted(reason)
+
     def _contradicted(self, reason: str) -> None:
         """Handle diverged logs: stop voting now, but delay the exit so that the peer notices."""
         if not self._ends_at:
@@ -288,6 +296,7 @@ class Membership:
         shared, disks = self._shared, self.disks
         if self._ends_at and now > self._ends_at:
             shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
+        self._claims.listen(now)
         if self.facts.is_uninitialized and (initial := self.bootstrap_check.members(self.hello())):
             self._record_initial(initial)
         if self.local.identity.rejoining and disks.stored.disks and not disks.excludes_own_disk:
@@ -310,7 +319,7 @@ class Membership:
         initial = self.bootstrap_check.members(self.hello(), without)
         if initial is None:
             obstacles = self.bootstrap_check.obstacles(self.hello(), without)
-            return "; ".join(map(str, obstacles)) or "a majority of the members must be reachable"
+            return "; ".join(map(str, obstacles)) or NO_MAJORITY
         self._record_initial(initial)
         self._greet_again()
         return None

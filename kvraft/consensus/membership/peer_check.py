@@ -103,10 +103,11 @@ def _check_member(view: View, hello: Hello) -> Decision:
         return Decision(Code.REMOVED.of(node=name))
     if view.is_listed:
         return Decision(None)
-    if hello.is_configured and hello.cluster_id and mine in hello.members:
+    is_alone = view.voters == {mine}
+    if (hello.is_configured or is_alone) and hello.cluster_id and mine in hello.members:
         if not view.is_of_cluster:
             effects = Effect.RECORD_STRANGER
-        elif hello.members_index > view.applied_index:
+        elif hello.is_configured and hello.members_index > view.applied_index:
             return Decision(None)
     if not view.voters:
         return Decision(Code.MEMBERS_UNKNOWN.of(peer=mine), effects | Effect.DIAL_JOIN)

@@ -6,7 +6,25 @@ code during a run. Each mutant must make a scripted test (a schedule) or a rando
 mutants with each new feature.
 """
 
-from kvraft_chaos.simulation.mutants import consensus, damage, locks, members, service, state
+from kvraft_chaos.simulation.mutants import (
+    consensus,
+    damage,
+    growth,
+    locks,
+    members,
+    service,
+    state,
+)
 from kvraft_chaos.simulation.mutants.registry import MUTANTS, Mutant
 
-__all__ = ["MUTANTS", "Mutant", "consensus", "damage", "locks", "members", "service", "state"]
+__all__ = [
+    "MUTANTS",
+    "Mutant",
+    "consensus",
+    "damage",
+    "growth",
+    "locks",
+    "members",
+    "service",
+    "state",
+]

@@ -1,0 +1,87 @@
+"""Tracks the other clusters that list this node as a member, and therefore keep dialling it.
+
+Members that were added after the bootstrap are not in the settings of the initial members. When an
+initial member has lost its data, their handshakes are its only evidence that its cluster exists.
+"""
+
+from typing import NamedTuple
+
+from kvraft.consensus.interface import Hello
+from kvraft.consensus.shared import Shared
+
+
+class _Claim(NamedTuple):
+    hello: Hello
+    heard_at: float
+
+
+class Claims:
+    """The latest handshake of each unknown node whose cluster lists this node as a member."""
+
+    def __init__(self, shared: Shared, *, is_unattended: bool) -> None:
+        """`is_unattended` says whether the node bootstraps an empty store without an operator."""
+        self._shared = shared
+        self._is_unattended = is_unattended
+        self._claims: dict[str, _Claim] = {}
+        self._listened_s = 0.0
+        self._polled_at: float | None = None
+        self.newest: Hello | None = None
+        """The last such handshake, however old it is."""
+
+    def add(self, hello: Hello) -> None:
+        self.newest = hello
+        self._claims = {**self._recent(), hello.name: _Claim(hello, self._shared.runtime.now())}
+
+    def _recent(self) -> dict[str, _Claim]:
+        since = self._shared.runtime.now() - self._shared.timing.claim_ms / 1000
+        return {name: claim for name, claim in self._claims.items() if claim.heard_at >= since}
+
+    @property
+    def current(self) -> Hello | None:
+        """The last such handshake, unless its sender has stopped dialling."""
+        return self.newest if self._recent() else None
+
+    def listen(self, now: float) -> None:
+        """Count the time for which the node has accepted connections, without event loop stalls."""
+        if self._polled_at is not None:
+            self._listened_s += min(now - self._polled_at, self._shared.timing.heartbeat_ms / 1000)
+        self._polled_at = now
+
+    def must_listen(self, mine: Hello) -> bool:
+        """Return whether members of an existing cluster may still be about to dial this node.
+
+        Several empty nodes wait only briefly, because they bootstrap only if all have lost their
+        data, and because every new cluster would pay for a longer wait.
+        """
+        shared = self._shared
+        if not (mine.address and shared.switches.listen_first):
+            return False
+        if mine.origin or not shared.peers:
+            return self._listened_s < shared.timing.listen_ms / 1000
+        return self._is_unattended and self._listened_s < shared.timing.brief_listen_ms / 1000
+
+    def second_store(self, mine: Hello) -> str | None:
+        """Return why this node must stop serving, if its store has displaced an existing cluster.
+
+        An empty store that was bootstrapped without an operator yields to any former member. Other
+        stores were created on purpose. They yield only to a quorum of a cluster that lists all of
+        their members, so that a forgotten machine cannot stop them.
+        """
+        other = self.newest
+        if other is None or not other.members.get(mine.name):
+            return None
+        if mine.cluster_id in (0, other.cluster_id) or not self._shared.switches.yield_to_cluster:
+            return None
+        heard = [claim.hello for claim in self._recent().values()]
+        names = sorted(each.name for each in heard if each.cluster_id == other.cluster_id)
+        has_quorum = 2 * len(names) > len(other.members)
+        is_inside = mine.members.keys() <= other.members.keys()
+        if not ((self._is_unattended and not mine.origin) or (has_quorum and is_inside)):
+            return None
+        return (
+            f"{mine.name} is a member of cluster {other.cluster_id:016x} according to "
+            f"{', '.join(names)}, but its data directory holds a second store, "
+            f"{mine.cluster_id:016x}, which was bootstrapped or restored separately. To rejoin the "
+            f"first cluster, start {mine.name} on an empty directory with --join "
+            f"{other.address or 'HOST:PORT'} and without --single"
+        )
