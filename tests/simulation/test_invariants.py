@@ -36,6 +36,10 @@ class Node:
     disk_lost: bool = False
     voters: frozenset[str] = frozenset()
 
+    @property
+    def machine(self):
+        return self.name
+
 
 def entries(*terms):
     return [(term, b"%d/%d" % (term, index)) for index, term in enumerate(terms, 1)]

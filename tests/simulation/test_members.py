@@ -1,5 +1,6 @@
 """Members that change, in the simulator; the single rules are schedules."""
 
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -7,7 +8,9 @@ import pytest
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.simulation.campaign import draw_settings
+from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.members import MEMBERS, Cluster
+from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_history
 from kvraft_chaos.simulation.world import World
@@ -58,6 +61,22 @@ def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(
         assert {each.verdict for each in found} == {Verdict.VALID}
         assert clients.done > 20 * CALLERS
         assert world.violations == []
+
+
+def test_a_dialled_address_decides_which_machine_of_a_name_is_reached():
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "ABC")
+        cluster.boot()
+        world.lead("A")
+        world.crash("C")
+        old = world.leave_behind("C", SimulatedDisk())
+        world["C"].addresses = replace(old.addresses, own=cluster.new_address("C"))
+        world.crash("B")
+        old.start()
+        world.until(lambda: world.write(old.machine) and world.acknowledged)
+
+        assert world.network.dialled("A", "C") == old.addresses.own
+        assert world["C"].process is None
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 16])

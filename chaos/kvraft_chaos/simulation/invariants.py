@@ -52,6 +52,8 @@ class Observed(Protocol):
     """The view of a node that the invariant checks use."""
 
     name: str
+    machine: str
+    """The name of the node's machine. Several machines can run a node with the same name."""
 
     @property
     def leads(self) -> bool:
@@ -141,7 +143,7 @@ class Invariants:
 
     def observe(self, node: Observed, nodes: Mapping[str, Observed]) -> None:
         """Check Raft's invariants on a running node after the node has handled an event."""
-        seen, applied = self._seen[node.name], node.applied
+        seen, applied = self._seen[node.machine], node.applied
         if node.leads and seen.term_led != node.term:
             seen.term_led = node.term
             self._elected(node, node.term)
@@ -170,9 +172,9 @@ class Invariants:
 
     def _elected(self, node: Observed, term: int) -> None:
         self.elections += 1
-        other = self.leaders.setdefault(term, node.name)
-        if other != node.name:
-            self.report("election-safety", f"term {term}: {other} and {node.name} both lead")
+        other = self.leaders.setdefault(term, node.machine)
+        if other != node.machine:
+            self.report("election-safety", f"term {term}: {other} and {node.machine} both lead")
         for index in range(max(1, self.max_committed - 50), self.max_committed + 1):
             wanted = self.committed.get(index)
             # Delayed votes can elect a node for an old term. That leader's log only needs to

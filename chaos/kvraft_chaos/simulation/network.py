@@ -119,7 +119,7 @@ UNLIMITED = float("inf")
 
 @dataclass(slots=True)
 class Link:
-    """The one-way network path between two nodes, which outlives individual connections."""
+    """The one-way network path between two machines, which outlives individual connections."""
 
     source: str
     target: str
@@ -127,6 +127,23 @@ class Link:
     """Minimum and maximum latency, in seconds."""
     bytes_per_second: float = UNLIMITED
     cut: bool = False
+    source_node: str = ""
+    """The name of the node on the source machine. By default, it is the machine's name."""
+    target_node: str = ""
+
+    def __post_init__(self) -> None:
+        self.source_node = self.source_node or self.source
+        self.target_node = self.target_node or self.target
+
+    @property
+    def outbound(self) -> tuple[str, str]:
+        """The source machine and the peer name under which that machine tracks the connection."""
+        return self.source, self.target_node
+
+    @property
+    def inbound(self) -> tuple[str, str]:
+        """The peer name under which the target machine tracks the connection, and that machine."""
+        return self.source_node, self.target
 
 
 @dataclass(slots=True)
@@ -290,7 +307,7 @@ class Streams:
         if not connection.target_open:
             return
         engine, receiver, link = host.engine(), connection.receiver, connection.link
-        source = link.source
+        source = link.source_node
         before = receiver.pieces
         try:
             messages = receiver.feed(data)
@@ -303,7 +320,7 @@ class Streams:
                 left -= 1
                 self.delivered += 1
                 for tap in self.taps:
-                    tap(source, link.target, message)
+                    tap(link.source, link.target, message)
                 engine.on_message(source, message, more=left > 0)
         except ProtocolError as error:
             self.malformed += 1
@@ -317,7 +334,7 @@ class Streams:
         if connection.sender.take_writable():
             link = connection.link
             source = self.hosts[link.source]
-            source.post(lambda: source.engine().on_writable(link.target))
+            source.post(lambda: source.engine().on_writable(link.target_node))
 
 
 # -- Links and their connections
@@ -326,6 +343,10 @@ class Streams:
 # connection to A. Either connection can break independently. A partition delays data, whereas a
 # reset drops all but a prefix of it. A powered-off machine does not respond, whereas the machine of
 # a killed process refuses connections.
+#
+# A machine normally has the name of its node. Further machines can run a node of the same name at
+# another address. A node has one connection to and one from each peer name, as in the real
+# transport, and the address that it dials decides which of these machines it reaches.
 
 
 class Network:
@@ -346,10 +367,15 @@ class Network:
         self._timing = timing
         self._flow = flow
         self.links = {(a, b): Link(a, b, delay) for a in names for b in names if a != b}
+        self._delay = delay
+        self._nodes = {name: name for name in names}
+        """The name of the node that each machine runs."""
+        self._namesakes: dict[str, list[str]] = {}
+        """For each node name, the further machines that run a node of that name."""
         self._open: dict[tuple[str, str], Connection] = {}
-        """For each link, the connection that the source node is using or opening."""
+        """The connections that nodes are using or opening, by `Link.outbound`."""
         self._accepted: dict[tuple[str, str], Connection] = {}
-        """For each link, the connection that the target node has accepted."""
+        """The connections that nodes have accepted, by `Link.inbound`."""
         self._waiting: dict[tuple[str, str], int] = {}
         """The links that are waiting to reconnect. Each maps to the serial number of its backoff
         timer, so that outdated timers can be ignored.
@@ -375,6 +401,22 @@ class Network:
     def now(self) -> float:
         """Simulated seconds since the start of the run."""
         return self._scheduler.now
+
+    def add_namesake(self, machine: str, host: NodeHost) -> None:
+        """Add a machine whose node has the same name as the node of an existing machine."""
+        for other, node in self._nodes.items():
+            for link in (
+                Link(machine, other, self._delay, source_node=host.name, target_node=node),
+                Link(other, machine, self._delay, source_node=node, target_node=host.name),
+            ):
+                self.links[link.source, link.target] = link
+        self._nodes[machine], self.hosts[machine] = host.name, host
+        self._namesakes.setdefault(host.name, []).append(machine)
+
+    def _machine_at(self, peer: str, address: str) -> str:
+        """Return the machine that a connection to `peer` at `address` leads to."""
+        others = self._namesakes.get(peer, ())
+        return next((it for it in others if self.hosts[it].address_of(it) == address.lower()), peer)
 
     def start(self, name: str) -> None:
         """Connect a node's new process to every peer."""
@@ -402,13 +444,12 @@ class Network:
         for name, other in self.hosts.items():
             is_there = other.address_of(name) == wanted and other.reach() is Reach.SERVING
             if is_there and name != source and self.is_whole(source, name):
-                other.post(partial(self._answer_joiner, other, host, engine, engine.hello()))
+                other.post(partial(self._answer_joiner, name, source, engine, engine.hello()))
         pause = self._timing.refused_redial_ms / 1000.0
         self._scheduler.after(pause, lambda: host.post(partial(self._introduce, source)))
 
-    def _answer_joiner(
-        self, member: NodeHost, host: NodeHost, engine: LinkListener, hello: Hello
-    ) -> None:
+    def _answer_joiner(self, name: str, source: str, engine: LinkListener, hello: Hello) -> None:
+        member, host = self.hosts[name], self.hosts[source]
         refused, answer = member.engine().check_hello(hello), member.engine().hello()
 
         def arrive() -> None:
@@ -420,7 +461,7 @@ class Network:
                 told = _as_received(refused, hello)
                 engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), told)
 
-        delay = self.streams.delay(self.links[member.name, host.name])
+        delay = self.streams.delay(self.links[name, source])
         self._scheduler.after(delay, lambda: host.post(arrive))
 
     def dial_now(self, source: str, target: str) -> None:
@@ -445,7 +486,9 @@ class Network:
         if key in self._open:
             return
         self._waiting.pop(key, None)
-        connection = Connection(self.links[key], self._flow, address)
+        connection = Connection(
+            self.links[source, self._machine_at(key[1], address)], self._flow, address
+        )
         self._open[key] = connection
         hello = self.hosts[source].engine().hello()
         limit = self._timing.handshake_ms / 1000.0
@@ -468,9 +511,10 @@ class Network:
 
     def close(self, name: str, peer: str) -> None:
         """Close both connections between `name` and `peer`, and notify the peer."""
-        for key in ((name, peer), (peer, name)):
-            for connection in self._both(key):
-                self._end(connection, by=name)
+        for machine in (peer, *self._namesakes.get(peer, ())):
+            for key in ((name, machine), (machine, name)):
+                for connection in self._both(key):
+                    self._end(connection, by=name)
 
     def hang_up(self, source: str, target: str, by: str) -> None:
         """Close the connection from `source` to `target` on behalf of node `by`, and notify the
@@ -584,7 +628,11 @@ class Network:
         """Return the connections on a link. There can be two, because one node may still hold an
         old connection while the other node already uses a new one.
         """
-        found = [each for each in (self._open.get(key), self._accepted.get(key)) if each]
+        link = self.links.get(key)
+        if link is None:
+            return []
+        ends = self._open.get(link.outbound), self._accepted.get(link.inbound)
+        found = [each for each in ends if each and each.link is link]
         return found[:1] if len(found) == 2 and found[0] is found[1] else found
 
     def _on_dial_arrives(self, connection: Connection, hello: Hello) -> None:
@@ -617,15 +665,12 @@ class Network:
             fail = partial(self._fail, connection, str(refused), refused=bool(told), told=told)
             self.streams.later(connection, fail)
             return
-        key = (link.source, link.target)
-        before = self._accepted.get(key)
-        if before is not None:  # The peer has reconnected, so its old connection is obsolete.
-            self._drop_end(before, link.target)
-            target.engine().on_inbound_down(link.source)
-        self._boot_seen(link.target, link.source, hello)
-        self._accepted[key] = connection
+        # If the peer has reconnected, its old connection is obsolete.
+        self._drop_inbound(link.target, link.source_node)
+        self._boot_seen(link.target, link.source_node, hello)
+        self._accepted[link.inbound] = connection
         connection.target_open = True
-        target.engine().on_inbound_up(link.source, hello)
+        target.engine().on_inbound_up(link.source_node, hello)
         answer = target.engine().hello()
         self.streams.later(connection, partial(self._on_answer_arrives, connection, answer))
 
@@ -649,10 +694,10 @@ class Network:
             source.note(f"refuses the answer of {link.target}: {refused}")
             self._fail(connection, str(refused), refused=refused.code is not Code.NAME_CONTESTED)
             return
-        self._boot_seen(link.source, link.target, answer)
+        self._boot_seen(link.source, link.target_node, answer)
         connection.is_up = True
         connection.up_since = self._scheduler.now
-        source.engine().on_outbound_up(link.target, answer, connection.address)
+        source.engine().on_outbound_up(link.target_node, answer, connection.address)
 
     def _boot_seen(self, name: str, peer: str, hello: Hello) -> None:
         """Record the ID of a peer's current process. If the ID has changed, the peer has restarted,
@@ -662,13 +707,21 @@ class Network:
         self._boots[name, peer] = hello.boot_id
         if before is None or before == hello.boot_id:
             return
+        self._drop_inbound(name, peer)
+        stale = self._open.get((name, peer))
+        if stale is not None and stale.is_up:
+            self._tell(stale, name)
+            if peer in self._namesakes:  # The previous process may still be running.
+                self._news(stale, stale.link.target)
+
+    def _drop_inbound(self, name: str, peer: str) -> None:
+        """Close the connection that machine `name` has accepted from `peer`, if there is one."""
         stale = self._accepted.get((peer, name))
         if stale is not None:
             self._drop_end(stale, name)
             self.hosts[name].engine().on_inbound_down(peer)
-        stale = self._open.get((name, peer))
-        if stale is not None and stale.is_up:
-            self._tell(stale, name)
+            if peer in self._namesakes:  # The previous process may still be running.
+                self._news(stale, stale.link.source)
 
     def _on_handshake_limit(self, connection: Connection) -> None:
         if connection.is_dialling:
@@ -690,13 +743,14 @@ class Network:
         self._break(connection, 0)
         source = self.hosts[link.source]
         source.note(f"dial of {link.target} failed: {reason}")
-        source.post(lambda: source.engine().on_dial_failed(link.target, connection.address, told))
+        peer, address = link.target_node, connection.address
+        source.post(lambda: source.engine().on_dial_failed(peer, address, told))
         timing = self._timing
         self._redial(link, timing.refused_redial_ms if refused else timing.redial_ms)
 
     def _redial(self, link: Link, pause_ms: int) -> None:
         """Reconnect after a backoff delay, as the real transport does."""
-        key = (link.source, link.target)
+        key = link.outbound
         if key in self._urgent:
             self._urgent.discard(key)
             pause_ms = 0
@@ -715,16 +769,15 @@ class Network:
     def _drop_end(self, connection: Connection, name: str) -> None:
         """Close node `name`'s end of a connection, without notifying either node."""
         link = connection.link
-        key = (link.source, link.target)
         if name == link.source and connection.source_open:
             connection.source_open = connection.is_up = False
-            if self._open.get(key) is connection:
-                del self._open[key]
+            if self._open.get(link.outbound) is connection:
+                del self._open[link.outbound]
         if name == link.target and connection.target_open:
             connection.target_open = False
             connection.clear()
-            if self._accepted.get(key) is connection:
-                del self._accepted[key]
+            if self._accepted.get(link.inbound) is connection:
+                del self._accepted[link.inbound]
 
     def _end(self, connection: Connection, by: str) -> None:
         """Close a connection. Notify node `by` now, and the other node after the link latency."""
@@ -767,15 +820,15 @@ class Network:
         link = connection.link
         engine = self.hosts[link.source].engine()
         if was_up:
-            engine.on_outbound_down(link.target)
+            engine.on_outbound_down(link.target_node)
         else:
-            engine.on_dial_failed(link.target, connection.address)
+            engine.on_dial_failed(link.target_node, connection.address)
 
     def _tell_target(self, connection: Connection) -> None:
         if connection.target_open:
             link = connection.link
             self._drop_end(connection, link.target)
-            self.hosts[link.target].engine().on_inbound_down(link.source)
+            self.hosts[link.target].engine().on_inbound_down(link.source_node)
 
 
 def _as_received(refusal: Problem, hello: Hello) -> Problem | None:

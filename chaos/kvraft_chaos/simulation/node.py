@@ -336,7 +336,7 @@ class Process:
             return False
         if self._node.wiped or message[0] == _READ_ASK:
             self._check(message)
-        return self._network.send(self._node.name, peer, message, bulk=bulk)
+        return self._network.send(self._node.machine, peer, message, bulk=bulk)
 
     def _check(self, message: bytes) -> None:
         """Report any outgoing message that violates the protocol, even if it causes no harm."""
@@ -361,12 +361,12 @@ class Process:
         is_new = peer not in self.book
         self.book[peer] = address
         if is_new:
-            self._after(0.0, lambda: self._network.connect(self._node.name, peer))
+            self._after(0.0, lambda: self._network.connect(self._node.machine, peer))
 
     def forget(self, peer: str) -> None:
         """Stop dialing a peer, and close both connections in a later loop iteration."""
         self.book.pop(peer, None)
-        self._after(0.0, lambda: self._network.close(self._node.name, peer))
+        self._after(0.0, lambda: self._network.close(self._node.machine, peer))
 
     def leave(self) -> None:
         """Exit after a short delay, as a node does when it is removed from the cluster."""
@@ -375,13 +375,13 @@ class Process:
 
     def dial_now(self, peer: str) -> None:
         """Connect to a peer without waiting for the backoff delay."""
-        self._node.shared.network.dial_now(self._node.name, peer)
+        self._node.shared.network.dial_now(self._node.machine, peer)
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
         """Close both connections to a peer in a later loop iteration."""
         del warning
         self._node.note(f"resets {peer}: {reason}")
-        name, network = self._node.name, self._node.shared.network
+        name, network = self._node.machine, self._node.shared.network
         self._after(0.0, lambda: network.close(name, peer))
 
     def wake_in(self, seconds: float) -> None:
@@ -498,17 +498,19 @@ class ClusterEnvironment:
 class SimulatedNode:
     """A simulated machine with a disk, a clock and at most one node process."""
 
-    def __init__(self, name: str, shared: ClusterEnvironment) -> None:
+    def __init__(self, name: str, shared: ClusterEnvironment, machine: str = "") -> None:
+        """`machine` distinguishes this machine from others whose nodes have the same name."""
         self.name = name
+        self.machine = machine or name
         self.shared = shared
         self._scheduler = shared.scheduler
         self.disk = SimulatedDisk()
         self.clock = NodeClock(shared.scheduler)
         self.speed = DiskSpeed()
-        self.chance = Chance(shared.seed, f"node {name}")
+        self.chance = Chance(shared.seed, f"node {self.machine}")
         self.local_time = self.clock.read
         self.random = self.chance.random
-        self.disk_chance = Chance(shared.seed, f"disk {name}")
+        self.disk_chance = Chance(shared.seed, f"disk {self.machine}")
         self.process: Process | None = None
         self.powered = True
         self.paused = False
@@ -559,7 +561,7 @@ class SimulatedNode:
         return target in self.peers
 
     def address_of(self, target: str) -> str:
-        if target == self.name or self.process is None:
+        if target == self.machine or self.process is None:
             return self.addresses.own
         return self.process.book.get(target, "")
 
@@ -572,7 +574,7 @@ class SimulatedNode:
         return self.process.engine
 
     def note(self, text: str) -> None:
-        self.shared.trace(f"{self.name} {text}")
+        self.shared.trace(f"{self.machine} {text}")
 
     def post(self, action: Callable[[], object]) -> None:
         if self.process is None:
@@ -676,13 +678,13 @@ class SimulatedNode:
         expected = self.process is not None and self.process.disk_failed
         self.crash()
         if not expected:
-            self.shared.invariants.report("node-stopped", f"{self.name}: {reason}")
+            self.shared.invariants.report("node-stopped", f"{self.machine}: {reason}")
 
     def _failed(self, error: AssertionError) -> None:
         self.note(f"fails: {error}")
         self._refuse(f"assertion: {error}")
         self.crash()
-        self.shared.invariants.report("assertion", f"{self.name}: {error}")
+        self.shared.invariants.report("assertion", f"{self.machine}: {error}")
 
     def start(self, *, crash_after_steps: int | None = None) -> bool:
         """Start the node. Return False if it refused to start or crashed during startup."""
@@ -690,7 +692,7 @@ class SimulatedNode:
         self.powered = True
         self.paused = False
         self.refusal = None
-        self.shared.network.node_up(self.name)
+        self.shared.network.node_up(self.machine)
         if crash_after_steps is not None:
             self.disk.on_step = crash_at(crash_after_steps, self.disk_chance.below(2000))
         try:
@@ -710,9 +712,9 @@ class SimulatedNode:
         self.process = process
         self._tick_due = False
         self._ticked_at = -1.0  # Make the first poll run immediately.
-        self.shared.invariants.process_started(self.name)
+        self.shared.invariants.process_started(self.machine)
         process.watch_cuts(lambda index: self.shared.invariants.cut(self, index))
-        self.shared.network.start(self.name)
+        self.shared.network.start(self.machine)
         self.run(process.begin)
         self._poll(process)
         return True
@@ -746,7 +748,7 @@ class SimulatedNode:
         return {
             name: node.engine().hello()
             for name, node in self.shared.nodes.items()
-            if node.process is not None and not node.paused and network.is_whole(self.name, name)
+            if node.process is not None and not node.paused and network.is_whole(self.machine, name)
         }
 
     def crash(self, *, power: bool = False, keep: int = 0, loss: Loss | None = None) -> None:
@@ -773,9 +775,9 @@ class SimulatedNode:
         # still in flight can make other nodes commit entries, and the invariant checks then need
         # this log.
         self._keep_stored()
-        self.shared.network.node_down(self.name, silent=power, keep=keep)
+        self.shared.network.node_down(self.machine, silent=power, keep=keep)
         for told in self.shared.process_ended:
-            told(self.name, power)
+            told(self.machine, power)
 
     def wipe(self) -> None:
         """Replace the disk of a stopped node with an empty disk."""

@@ -10,6 +10,7 @@ from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.applied_log import AppliedLog
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import ClientNetwork
+from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.invariants import Invariants
 from kvraft_chaos.simulation.network import Network
 from kvraft_chaos.simulation.node import ClusterEnvironment, Settings, SimulatedNode
@@ -79,6 +80,8 @@ class World:
         self.log: list[str] = []
         """The human-readable log of the simulation run."""
         self.nodes: dict[str, SimulatedNode] = {}
+        self.old_machines: dict[str, SimulatedNode] = {}
+        """The machines that `leave_behind` has created, by machine name."""
         self.shared = ClusterEnvironment(
             self.scheduler,
             self.network,
@@ -145,7 +148,23 @@ class World:
         self.run(0.3)
 
     def __getitem__(self, name: str) -> SimulatedNode:
-        return self.nodes[name]
+        return self.nodes.get(name) or self.old_machines[name]
+
+    def leave_behind(self, name: str, disk: SimulatedDisk) -> SimulatedNode:
+        """Stop a node, and continue it on a new machine with `disk`. Return the old machine.
+
+        The old machine keeps the node's name, disk, address and settings, and can be started again.
+        The caller must give the node a new address.
+        """
+        self.crash(name)
+        node = self.nodes[name]
+        old = SimulatedNode(name, self.shared, f"{name}'{len(self.old_machines) + 1}")
+        old.insert(node.insert(disk))
+        old.peers, old.addresses, old.rejoin = node.peers, node.addresses, node.rejoin
+        old.wiped = node.wiped
+        self.old_machines[old.machine] = old
+        self.network.add_namesake(old.machine, old)
+        return old
 
     def running(self) -> list[SimulatedNode]:
         """Return the nodes that are running."""
@@ -179,13 +198,13 @@ class World:
     def summary(self) -> str:
         """Return a one-line summary of all nodes' states, for failure messages."""
         parts = []
-        for node in self.nodes.values():
+        for node in (*self.nodes.values(), *self.old_machines.values()):
             if node.process is None:
-                parts.append(f"{node.name}: down ({node.refusal})")
+                parts.append(f"{node.machine}: down ({node.refusal})")
                 continue
             status = node.process.engine.status()
             parts.append(
-                f"{node.name}: {status.role} term {status.term} log {status.last_index} "
+                f"{node.machine}: {status.role} term {status.term} log {status.last_index} "
                 f"commit {status.commit_index} applied {status.applied_index}"
             )
         return "; ".join(parts)
@@ -255,14 +274,14 @@ class World:
             if isinstance(result, Applied):
                 self.acknowledged.append(command.identity)
 
-        node = self.nodes[name]
+        node = self[name]
         node.post(lambda: node.ledger.propose(command, done))
         return outcome
 
     def read(self, name: str, key: str = "k") -> Outcome:
         """Start a linearizable read of a key on a node."""
         outcome = Outcome()
-        node = self.nodes[name]
+        node = self[name]
 
         def done(failure: Failure | None) -> None:
             outcome.calls.append(failure)
