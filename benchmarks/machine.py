@@ -8,8 +8,9 @@ import time
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
+from kvraft.node.file_system import IN_MEMORY, file_system
+
 FSYNCS = 50
-IN_MEMORY = {"tmpfs", "ramfs"}
 RECORD = b"\0" * 300
 """About the size of a log record for a write of 256 bytes."""
 
@@ -39,17 +40,6 @@ def _processor() -> str:
         return platform.processor()
     names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
     return names[0] if names else platform.machine()
-
-
-def file_system(folder: Path) -> str:
-    """Return the type of the file system that a folder is on."""
-    try:
-        lines = Path("/proc/mounts").read_text().splitlines()
-    except OSError:
-        return "unknown"
-    mounts = {Path(line.split()[1]): line.split()[2] for line in lines}
-    resolved = folder.resolve()
-    return next((mounts[each] for each in (resolved, *resolved.parents) if each in mounts), "?")
 
 
 def _fsync_ms() -> float:

@@ -251,6 +251,16 @@ class Code(Enum):
         "check the disk, and delete that folder once this node is a follower again",
     )
     """A node moved damaged data to a separate directory at startup, and that directory exists."""
+    DATA_IN_MEMORY = (
+        "the data directory {path} is in memory ({file_system}), so a reboot deletes it",
+        "put it on a disk, unless the data is disposable",
+    )
+    """A node's data directory is on tmpfs or ramfs, where fsync stores nothing permanently."""
+    DATA_IN_CONTAINER = (
+        "the data directory {path} is not on a volume, so recreating the container deletes it",
+        "put it on a volume, unless the data is disposable",
+    )
+    """A node's data directory is in the writable layer of its container."""
     DISK_LOW = (
         "this node's disk has {free_mib} MiB free: with less than {needed_mib} MiB it cannot lead, "
         "and it exits when the disk is full",
@@ -275,15 +285,21 @@ class Code(Enum):
     """The store has reached the `state_bytes` limit, and accepts only deletes."""
     OUTCOME_LIMIT = (
         "writes with an idempotency key or a session are refused: the stored results of earlier "
-        "writes take {used_bytes} bytes, which is the limit",
-        "wait until they expire, or raise outcome_bytes (`kvraft limits`)",
+        "writes take {used_bytes} bytes, and no more are allowed",
+        "wait until they expire, or raise outcome_bytes or outcome_records (`kvraft limits`)",
     )
-    """The results stored for deduplicating retries have reached the `outcome_bytes` limit."""
+    """The results stored for deduplicating retries have reached their limit in size or number."""
     SESSION_LIMIT = (
-        "new clients are refused: {sessions} sessions are open, which is the limit",
+        "new clients are refused: {sessions} sessions are open, and no more are allowed",
         "find the programs that open too many sessions, or raise sessions (`kvraft limits`)",
     )
     """The number of open client sessions has reached the `sessions` limit."""
+    LIMIT_BELOW_USE = (
+        "the limit {name}={limit} is below the present use of {used}, so requests that need more "
+        "are refused",
+        "raise the limit (`kvraft limits`), or reduce the use",
+    )
+    """A limit was set lower than the store's use of it. The store deletes nothing to meet it."""
 
     # -- Settings and certificates
     SETTINGS_INVALID = "{detail}; this node keeps running, but a restart would fail"

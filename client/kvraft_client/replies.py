@@ -237,7 +237,8 @@ def member_from(message: cluster_pb2.Member) -> Member:
 
 
 def limit_from(message: cluster_pb2.Limit) -> Limit:
-    return Limit(message.name, message.value, message.usual, message.least, message.most)
+    used = message.used if message.HasField("used") else None
+    return Limit(message.name, message.value, message.usual, message.least, message.most, used)
 
 
 def _peer_from(peer: cluster_pb2.PeerStatus) -> PeerStatus:

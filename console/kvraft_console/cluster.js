@@ -136,10 +136,7 @@ function tiles(status) {
   const ends = status.certificateEndS && number(status.certificateEndS) * 1000 - Date.now();
   return [
     status.clusterName && tile("Cluster", status.clusterName),
-    tile("Data", size(status.stateBytes), `of ${size(status.stateLimitBytes)}`, [
-      status.stateBytes,
-      status.stateLimitBytes,
-    ]),
+    dataTile(status, counters.store_used_permille),
     tile(
       "Memory needed",
       size(counters.memory_needed_bytes),
@@ -158,6 +155,14 @@ function tiles(status) {
         ends > 0 ? "until it expires" : "renew it",
       ),
   ];
+}
+
+/** Show how full the store is. Memory can run out before the size limit is reached. */
+function dataTile({ stateBytes, stateLimitBytes }, permille) {
+  const [bySize, full] = [percent(stateBytes, stateLimitBytes), percent(permille, 1000)];
+  const byMemory = full > bySize + 1 ? `, ${full} % full by memory` : "";
+  const more = `of ${size(stateLimitBytes)}${byMemory}`;
+  return tile("Data", size(stateBytes), more, [Math.max(bySize, full), 100]);
 }
 
 function tile(label, value, more, parts) {

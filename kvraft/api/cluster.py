@@ -273,9 +273,12 @@ class ClusterService:
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
         usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
+        use = self._node.machine.usage()
         for name, (least, most) in CHANGEABLE.items():
             now = getattr(limits, name) or self._node.status().state_limit_bytes
-            yield cluster_pb2.Limit(name=name, value=now, usual=usual[name], least=least, most=most)
+            yield cluster_pb2.Limit(
+                name=name, value=now, usual=usual[name], least=least, most=most, used=use.get(name)
+            )
 
     async def SetLimits(
         self, request: cluster_pb2.SetLimitsRequest, context: RequestContext

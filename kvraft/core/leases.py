@@ -138,6 +138,10 @@ class Leases:
         smallest: int | None = self._ttls.peekitem(0)[0] if self._ttls else None
         return smallest
 
+    def largest_ttl_ms(self) -> int:
+        largest: int = self._ttls.peekitem(-1)[0] if self._ttls else 0
+        return largest
+
     # -- Errors
 
     def refuse_grant(

@@ -138,6 +138,7 @@ class Driver:
         return {
             "memory_limit_bytes": limit,
             "memory_needed_bytes": memory.needed_bytes(machine, limit),
+            "store_used_permille": int(self.replica.admission.fullness(machine) * 1000),
             **self._transport.counters,
             "fsyncs": self._writer.fsyncs,
             "log_bytes": self._writer.bytes,

@@ -44,6 +44,7 @@ from kvraft.node.address_monitor import AddressMonitor
 from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_clients
+from kvraft.node.file_system import volatile_storage
 from kvraft.node.grpc_polling import is_slow
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
@@ -167,6 +168,8 @@ class Server:
             self._warn(Code.CLIENT_PORT_LOOPBACK.of(address=config.listen))
         if config.rejoin is None and config.restore is None:
             self._warn(Code.REJOIN_UNSET.of())
+        if volatile := volatile_storage(config.data_dir):
+            self._warn(volatile)
         self._driver.start()
         await service.start()
         http = await self._serve_http(services)

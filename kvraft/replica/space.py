@@ -20,6 +20,9 @@ from kvraft.replica.traits import takes_space
 #
 # Commands that add no data, such as deletes and keepalives, are always accepted.
 
+OVERSHOOTING = ("state_bytes", "history_bytes")
+"""Limits that normal operation exceeds. The first has its own warning, and the history shrinks."""
+
 
 class Admission:
     """Rejects commands if the store is full, a member lacks memory, or disk space is low."""
@@ -31,6 +34,8 @@ class Admission:
         self.free_disk_bytes: int | None = None
         """Free space on this node's disk, or None if unknown. If unknown, writes are allowed."""
         self.memory = MemoryMonitor(limits)
+        self._limits_met: ApplyLimits | None = None
+        """The latest limits that the store was found to meet. Its use cannot grow beyond them."""
 
     def set_limits(self, state_bytes: int, memory: Mapping[str, int]) -> None:
         self.state_limit = state_bytes
@@ -57,6 +62,10 @@ class Admission:
             return self.memory.shortage(machine)
         return Code.STATE_LIMIT.of(used_bytes=machine.state_bytes, limit_bytes=self.state_limit)
 
+    def fullness(self, machine: StateMachine) -> float:
+        """Return the used share of the store's capacity, by its size limit or by memory."""
+        return max(machine.state_bytes / self.state_limit, self.memory.fullness(machine))
+
     def problems_of_follower(self) -> list[Problem]:
         """Return a warning if this follower has too little free disk space to become leader."""
         if self._has_disk:
@@ -70,11 +79,21 @@ class Admission:
         if full is None and not self._has_disk:
             full = self._lack_of_disk
         found = [] if full is None else [full.after("only deletes are accepted: ")]
-        limits, amounts = machine.limits, machine.amounts()
-        if amounts.outcome_bytes >= limits.outcome_bytes:
-            found.append(Code.OUTCOME_LIMIT.of(used_bytes=amounts.outcome_bytes))
-        if machine.session_count >= limits.sessions:
+        if machine.outcomes_are_full:
+            found.append(Code.OUTCOME_LIMIT.of(used_bytes=machine.amounts().outcome_bytes))
+        if machine.session_count >= machine.limits.sessions:
             found.append(Code.SESSION_LIMIT.of(sessions=machine.session_count))
+        return found + self._limits_below_use(machine)
+
+    def _limits_below_use(self, machine: StateMachine) -> list[Problem]:
+        if machine.limits is self._limits_met:  # saves a visit to every lock
+            return []
+        found = [
+            Code.LIMIT_BELOW_USE.of(name=name, limit=limit, used=used)
+            for name, used in machine.usage().items()
+            if name not in OVERSHOOTING and used > (limit := getattr(machine.limits, name))
+        ]
+        self._limits_met = None if found else machine.limits
         return found
 
     @property
@@ -150,6 +169,15 @@ class MemoryMonitor:
                 )
         return None if self.smallest is None else self._shortage
 
+    def fullness(self, machine: StateMachine) -> float:
+        """Return the used share of the memory that the smallest member has for the contents."""
+        if self.smallest is None:
+            return 0.0
+        allowed, _ = self.smallest
+        left = allowed - self.needed_bytes(machine, allowed)
+        used = contents_bytes(machine.amounts())
+        return used / (used + left) if left > 0 else 1.0
+
     def too_small(self, machine: StateMachine, allowed: int) -> str | None:
         """Return an error message if the state needs more than `allowed` bytes of memory."""
         needed = self.needed_bytes(machine, allowed)
@@ -185,14 +213,21 @@ class MemoryMonitor:
             + log
             + log // 2  # the log keeps growing by about this much while a snapshot is written
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
-            + amounts.state_bytes
-            + KEY_BYTES * amounts.keys
-            + LEASE_BYTES * amounts.leases
-            + PLACE_BYTES * amounts.places
-            + ENDING_BYTES * amounts.endings
-            + amounts.outcome_bytes
+            + contents_bytes(amounts)
             + history_bytes(amounts, history or machine.limits.history_bytes)
         )
+
+
+def contents_bytes(amounts: Amounts) -> int:
+    """Estimate the memory of the store's keys, leases, lock requests and stored results."""
+    return (
+        amounts.state_bytes
+        + KEY_BYTES * amounts.keys
+        + LEASE_BYTES * amounts.leases
+        + PLACE_BYTES * amounts.places
+        + ENDING_BYTES * amounts.endings
+        + amounts.outcome_bytes
+    )
 
 
 def history_bytes(amounts: Amounts, limit: int) -> int:

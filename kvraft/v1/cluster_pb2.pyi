@@ -152,18 +152,20 @@ class LimitsResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., limits: _Optional[_Iterable[_Union[Limit, _Mapping]]] = ...) -> None: ...
 
 class Limit(_message.Message):
-    __slots__ = ("name", "value", "usual", "least", "most")
+    __slots__ = ("name", "value", "usual", "least", "most", "used")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     USUAL_FIELD_NUMBER: _ClassVar[int]
     LEAST_FIELD_NUMBER: _ClassVar[int]
     MOST_FIELD_NUMBER: _ClassVar[int]
+    USED_FIELD_NUMBER: _ClassVar[int]
     name: str
     value: int
     usual: int
     least: int
     most: int
-    def __init__(self, name: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ...) -> None: ...
+    used: int
+    def __init__(self, name: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ..., used: _Optional[int] = ...) -> None: ...
 
 class SetLimitsRequest(_message.Message):
     __slots__ = ("limits",)

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from command_line import kvraft
 from processes import kill, start
 from waiting import until
 
@@ -72,6 +73,7 @@ def fill(cluster: LocalCluster) -> int:
             except NoSpace as error:
                 refusal = str(error)
         assert f"may use {LIMIT // MIB} MiB" in refusal
+        assert " 100% " in kvraft("status", "--endpoints", cluster.endpoints).stdout
         assert len(client.get("user/000000000").value) == SIZE
         assert client.delete("user/000000000")
         client.leases.keep_alive(lease.lease_id)

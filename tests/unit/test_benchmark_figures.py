@@ -13,7 +13,6 @@ from benchmarks import __main__ as command
 from benchmarks import machine, memory_peers, one_loop
 from benchmarks.client_processes import added
 from benchmarks.contest import BenchmarkCase, Contest
-from benchmarks.machine import file_system
 from benchmarks.peers.redis import PipelinedRedis
 from benchmarks.process import Meter, memory_mib, with_children
 from benchmarks.report import Row, show, spread
@@ -181,11 +180,6 @@ def test_the_children_of_a_process_are_part_of_it():
 
 def test_memory_is_that_of_the_process():
     assert 5 < memory_mib(os.getpid(), "VmRSS") <= memory_mib(os.getpid(), "VmHWM") < 10_000
-
-
-def test_the_file_system_is_that_of_the_folder(tmp_path):
-    assert file_system(tmp_path) not in {"?", "proc"}
-    assert file_system(type(tmp_path)("/proc")) == "proc"
 
 
 @pytest.mark.parametrize(("kind", "warned"), [("tmpfs", True), ("ext4", False)])

@@ -121,6 +121,22 @@ def expect_complaint(console, text):
         console.page.complaints.remove(each)
 
 
+def test_a_store_that_is_full_by_memory_is_shown_as_full(console):
+    console.open("cluster")
+    console.shows("of 512 MiB")
+    assert "by memory" not in console.text()
+    console.page.tell(
+        "real = fetch; window.fetch = async (path, given) => {"
+        "  const answer = await real(path, given);"
+        "  if (!String(path).includes('Status')) return answer;"
+        "  const status = await answer.json();"
+        "  status.counters.store_used_permille = '1000';"
+        "  return Response.json(status);"
+        "}"
+    )
+    console.shows("of 512 MiB, 100 % full by memory")
+
+
 def test_every_view(console, kv, tmp_path):
     """Leaves a picture of each in pytest's folder."""
 

@@ -14,8 +14,9 @@ from kvraft.cli.ui.exit_status import asking, failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_records, print_table
 from kvraft.formats.printable import printable
+from kvraft.problems import Code
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import NodeHash, NodeStatus, StateHash
+from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 
 app = Commands()
 
@@ -165,15 +166,29 @@ def limits(
 ) -> None:
     """Show the store's limits, or change them for the whole cluster.
 
-    The table shows each limit's default (`usual`), minimum (`least`) and maximum (`most`).
+    The table shows each limit's default (`usual`), minimum (`least`), maximum (`most`) and present
+    use (`used`). A limit below the present use causes a warning; `state_bytes` cannot be set there.
     """
     changes = _changes(words or [])
     with settings.client() as kv:
         found = kv.set_limits(changes) if changes else kv.limits()
     shown = [each for each in found if not changes or each.name in changes]
-    columns = ("name", "value", "usual", "least", "most")
-    rows = [(each.name, each.value, each.usual, each.least, each.most) for each in shown]
+    columns = ["name", "value", "usual", "least", "most"]
+    if any(each.used is not None for each in found):
+        columns.append("used")
+    rows = [[getattr(each, column) for column in columns] for each in shown]
     print_records(settings, "limits", columns, rows)
+    if changes:
+        warn(_below_use(each) for each in shown if (each.used or 0) > each.value)
+
+
+def _below_use(limit: Limit) -> str:
+    if limit.name == "history_bytes":
+        return (
+            f"the limit history_bytes={limit.value} is below the present use of {limit.used}, so "
+            "the oldest revisions are discarded"
+        )
+    return str(Code.LIMIT_BELOW_USE.of(name=limit.name, limit=limit.value, used=limit.used))
 
 
 def _changes(words: list[str]) -> dict[str, int]:

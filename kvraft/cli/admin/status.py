@@ -42,6 +42,9 @@ def status(
 ) -> None:
     """Show each node's role, log position, free space and warnings.
 
+    The column `store` shows how full the store is, by its size limit or by the memory of the
+    smallest voter, whichever is closer to being exhausted.
+
     `-o json` prints {"nodes": [...]}. Each of a node's `warnings` has a `code` for scripts; an
     unreachable node has an `error` instead. Exit status 1 if no node responds.
     """
@@ -202,7 +205,7 @@ def print_nodes(nodes: Sequence[NodeStatus]) -> None:
 def _node_row(node: NodeStatus) -> Sequence[Any]:
     if node.error is not None:
         return (node.name, node.endpoint, "no answer", *(None,) * (len(COLUMNS) - 3))
-    limit, free, expiry = node.state_limit_bytes, node.disk_free_bytes, node.certificate_end_s
+    free, expiry = node.disk_free_bytes, node.certificate_end_s
     return (
         node.name,
         node.endpoint,
@@ -211,11 +214,18 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
         node.commit_index,
         node.revision,
         node.keys,
-        f"{node.state_bytes / limit:.0%}" if limit else None,
+        _store_cell(node),
         None if free is None else f"{free / (1 << 30):.1f} GiB",
         None if expiry is None else str(datetime.fromtimestamp(expiry, UTC).date()),
         _note_cell(node),
     )
+
+
+def _store_cell(node: NodeStatus) -> str | None:
+    """Return how full the store is. Nodes of kvraft 0.3 and older report only its size limit."""
+    if (permille := node.counters.get("store_used_permille")) is not None:
+        return f"{permille / 1000:.0%}"
+    return f"{node.state_bytes / limit:.0%}" if (limit := node.state_limit_bytes) else None
 
 
 def _note_cell(node: NodeStatus) -> str | None:

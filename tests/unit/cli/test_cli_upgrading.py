@@ -28,6 +28,16 @@ def test_limits_are_shown_and_changed(kvraft):
     ]
 
 
+def test_a_shorter_history_is_said_to_discard_revisions(kvraft, node):
+    limits = [{"name": "history_bytes", "value": 16 << 20, "used": 60 << 20}]
+    answer = cluster_pb2.SetLimitsResponse(header=node.header(), limits=limits)
+    node.script["SetLimits"] = [lambda *_: answer]
+    result = kvraft("limits", "set", f"history_bytes={16 << 20}")
+
+    assert result.exit_code == 0
+    assert "use of 62914560, so the oldest revisions are discarded" in result.stderr
+
+
 @pytest.mark.parametrize(
     "words",
     [

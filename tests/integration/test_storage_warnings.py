@@ -1,0 +1,56 @@
+"""Real nodes warn about a data directory in memory, and about a limit below the present use."""
+
+import json
+import tempfile
+from pathlib import Path
+
+import pytest
+from command_line import kvraft
+from processes import start
+from waiting import until
+
+from kvraft.cli.admin import local_cluster
+from kvraft.config import PORT_STEP
+from kvraft.node.file_system import file_system
+from kvraft_chaos.machine import free_base_port
+from kvraft_client import Client
+
+SHARED_MEMORY = Path("/dev/shm")
+
+
+@pytest.mark.skipif(file_system(SHARED_MEMORY) != "tmpfs", reason="there is no tmpfs")
+def test_a_data_directory_on_tmpfs_is_reported_in_the_status_and_the_log():
+    with tempfile.TemporaryDirectory(dir=SHARED_MEMORY) as folder:
+        cluster = local_cluster.describe(Path(folder), 1, free_base_port(1, PORT_STEP))
+        try:
+            start(cluster)
+            status = kvraft("status", "--endpoints", cluster.endpoints)
+        finally:
+            local_cluster.stop(list(cluster.nodes))
+        log = cluster.nodes[0].log.read_text()
+
+    assert status.exit_code == 0
+    assert "is in memory (tmpfs), so a reboot deletes it" in status.stderr
+    assert f"WARNING the data directory {folder}" in log
+
+
+def test_a_limit_below_the_present_use_is_reported_until_the_use_falls(cluster):
+    def run(*words):
+        result = kvraft(*words, "--endpoints", cluster.endpoints)
+        assert result.exit_code == 0, result.output
+        return result
+
+    warning = "the limit leases=2 is below the present use of 3"
+    with Client(cluster.endpoints) as kv:
+        until(lambda: not any(node.upgrade_waits_for for node in kv.status()))
+        leases = [kv.leases.grant(600.0) for _ in range(3)]
+        until(lambda: {node.leases for node in kv.status()} == {3})
+        assert run("limits", "set", "leases=3").stderr == ""
+
+        changed = run("limits", "set", "leases=2", "-o", "json")
+        assert warning in changed.stderr
+        assert json.loads(changed.stdout)["limits"][0]["used"] == 3
+        assert warning in run("status").stderr
+
+        kv.leases.revoke(leases[0].lease_id)
+        assert "leases" not in run("status").stderr

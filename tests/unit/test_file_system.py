@@ -1,0 +1,55 @@
+"""A node warns if its data directory would not survive a reboot or a new container."""
+
+import os
+
+import pytest
+
+from kvraft.node.file_system import file_system, volatile_storage
+from kvraft.problems import Code
+
+SERVE = b"/sbin/docker-init\0--\0bash\0/opt/kvraft/entrypoint.sh\0serve\0"
+
+
+def proc_with(folder, kind, command):
+    """Return a /proc in which every open file is on the second of three mounts."""
+    for name in ("1", "self/fdinfo"):
+        (folder / name).mkdir(parents=True)
+    next_descriptor = os.open(folder, os.O_PATH)
+    os.close(next_descriptor)
+    for descriptor in range(next_descriptor + 10):
+        (folder / f"self/fdinfo/{descriptor}").write_text("pos:\t0\nmnt_id:\t3\n")
+    (folder / "self/mountinfo").write_text(
+        "30 1 0:20 / /run rw - tmpfs tmpfs rw\n"
+        f"3 1 0:21 / /my\\040data rw shared:1 - {kind} none rw\n"
+        "4 3 8:1 / /home rw - xfs /dev/sda1 rw\n"
+    )
+    (folder / "1/cmdline").write_bytes(command)
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("kind", "command", "code"),
+    [
+        ("tmpfs", b"init\0", Code.DATA_IN_MEMORY),
+        ("ramfs", SERVE, Code.DATA_IN_MEMORY),
+        ("overlay", SERVE, Code.DATA_IN_CONTAINER),
+        ("overlay", b"sleep\0infinity\0", None),
+        ("ext4", SERVE, None),
+    ],
+)
+def test_only_volatile_storage_gets_a_warning(tmp_path, kind, command, code):
+    problem = volatile_storage(tmp_path, proc_with(tmp_path, kind, command))
+
+    assert (problem and problem.code) is code
+
+
+def test_a_file_system_that_cannot_be_identified_gets_no_warning(tmp_path):
+    assert file_system(tmp_path, proc=tmp_path) == "unknown"
+    assert volatile_storage(tmp_path, proc=tmp_path) is None
+
+
+def test_a_symbolic_link_is_followed_to_the_real_file_system(tmp_path):
+    (tmp_path / "link").symlink_to("/proc")
+
+    assert file_system(tmp_path / "link") == "proc"
+    assert file_system(tmp_path) not in {"proc", "unknown"}
