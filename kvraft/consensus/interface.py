@@ -158,6 +158,8 @@ class Hello:
     is_configured: bool = False
     """Whether the sender's member list comes from the Raft log instead of the `--peers` flag."""
     is_learner: bool = False
+    learners: frozenset[str] = frozenset()
+    """The learners among `members`. Releases 0.1 to 0.3 report none."""
     address: str = ""
     """The address at which other nodes reach this member; empty if unknown."""
     meant_for: str = ""

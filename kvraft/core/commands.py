@@ -479,9 +479,11 @@ class HashMarker:
 
 @value
 class Upgrade:
-    """Raise the cluster version, starting with the next entry. Every member must support it."""
+    """Raise the cluster version, starting with the next entry."""
 
     version: int
+    without: tuple[str, ...] = ()
+    """The absent members that need not support the version. Every other member must support it."""
 
 
 @value
@@ -617,6 +619,18 @@ def _read_version(reader: Reader) -> int:
     return version
 
 
+_NODE_NAMES = many(U8, TEXT_8)
+
+
+def _encode_skipped(names: tuple[str, ...]) -> bytes:
+    """Encode an empty list as no bytes, which is the `Upgrade` command of versions 3 and 4."""
+    return _NODE_NAMES.encode(names) if names else b""
+
+
+def _read_skipped(reader: Reader) -> tuple[str, ...]:
+    return _NODE_NAMES.read(reader) if any(reader.ahead()[:1]) else ()
+
+
 # -- Codecs for commands and transaction operations, by type byte
 
 
@@ -662,7 +676,11 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     22: layout(Confirm, key=REST),
     23: layout(Release, "key fence end_lease unless_confirmed", key=BYTES_8, fence=_FENCE),
     24: GUARD,
-    25: layout(Upgrade, version=Form(UINT16.encode, _read_version)),
+    25: layout(
+        Upgrade,
+        version=Form(UINT16.encode, _read_version),
+        without=Form(_encode_skipped, _read_skipped),
+    ),
     26: layout(SetLimits, limits=many(U8, layout(Limit, name=TEXT_8, value=INT64))),
     27: layout(NameCluster, name=TEXT_8),
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),

@@ -315,7 +315,7 @@ class StateMachine(State):
 
     def _upgrade(self, command: Upgrade) -> UpgradeResult | Refused:
         if command.version > self._next_version:
-            late = members_behind(self._members, command.version)
+            late = members_behind(self._members, command)
             if late:
                 message = f"version {command.version} is not known to {', '.join(late)}"
                 return Refused(Reason.UPGRADE_PENDING, message)
@@ -791,12 +791,14 @@ def _described(command: Command) -> str:
     return kind if identity is None else f"{kind} with {named(identity)}"
 
 
-def members_behind(members: Mapping[str, Member], version: int) -> list[str]:
-    """Return the members that do not support `version`, or whose upgrade an operator paused."""
+def members_behind(members: Mapping[str, Member], upgrade: Upgrade) -> list[str]:
+    """Return the members that must support the new version but do not, or that are on hold."""
     return sorted(
         name
         for name, member in members.items()
         if member.command_version & HELD
-        or member.command_version < version
-        or member.disk_id == EMPTY_SLOT
+        or (
+            name not in upgrade.without
+            and (member.command_version < upgrade.version or member.disk_id == EMPTY_SLOT)
+        )
     )

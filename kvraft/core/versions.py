@@ -12,6 +12,8 @@ NEWEST_VERSION = 5
 """The newest cluster version that this code supports. Each member reports its own maximum."""
 RELEASES = {2: "0.1", 3: "0.2", 4: "0.3", 5: "0.4"}
 """The first kvraft release that supports each cluster version."""
+SKIPS_MEMBERS_SINCE = 5
+"""The first cluster version to which a cluster can upgrade without its absent members."""
 
 
 HELD = 1 << 15

@@ -70,7 +70,7 @@ def obstacles(
             f"the disk needs {(directory.lacks_bytes >> 20) + 1} MiB more free space for a second "
             "copy of the data"
         )
-    voters = [name for name in others if name not in heard or not heard[name].is_learner]
+    voters = [name for name in others if not is_learner(name, heard)]
     for name in voters:
         if why := _no_voter(heard.get(name)):
             yield f"{name} {why}"
@@ -84,6 +84,17 @@ def obstacles(
             f"no other member reports entry {directory.committed_index}, which this node had "
             "committed"
         )
+
+
+def is_learner(name: str, heard: Mapping[str, Hello]) -> bool:
+    """Return whether a member is a learner, according to all responding members that list it.
+
+    One report of a voter outweighs all others, because they may lack the entry of its promotion.
+    """
+    if name in heard and heard[name].is_learner:
+        return True
+    listing = [each for each in heard.values() if each.is_configured and name in each.members]
+    return bool(listing) and all(name in each.learners for each in listing)
 
 
 def _no_voter(hello: Hello | None) -> str | None:

@@ -11,6 +11,7 @@ from kvraft.core.commands import (
     MemberDisk,
     Outcome,
     Reason,
+    Upgrade,
 )
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
@@ -163,8 +164,8 @@ class MemberProposer:
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)
 
-    def configure(self, wanted: Configure, done: Done) -> None:
-        """Propose a configuration change. Join requests are ignored until it completes."""
+    def configure(self, wanted: Configure | Upgrade, done: Done) -> None:
+        """Propose new members or a new version. Join requests are ignored until it completes."""
 
         def answered(outcome: Answer | Denied) -> None:
             self.is_configuring = False

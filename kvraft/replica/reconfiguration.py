@@ -8,6 +8,7 @@ before it is proposed.
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from kvraft.consensus.interface import Consensus, ConsensusStatus
@@ -17,6 +18,7 @@ from kvraft.core.members import successor, voters
 from kvraft.problems import Code, Problem
 from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.upgrades import Upgrades
 
 POLL_S: Final = 0.1
 """Interval between the leader's checks of the members."""
@@ -44,6 +46,7 @@ class Reconfiguration:
         consensus: Consensus,
         *,
         membership: MemberProposer,
+        upgrades: Upgrades,
         handover: LeadershipTransfer,
         too_small: Callable[[str], str | None],
         event: Callable[[str], None],
@@ -51,6 +54,7 @@ class Reconfiguration:
         """`too_small` takes a member's name, and returns an error if it has too little memory."""
         self._consensus = consensus
         self._membership = membership
+        self._upgrades = upgrades
         self._handover = handover
         self._too_small = too_small
         self._event = event
@@ -71,6 +75,9 @@ class Reconfiguration:
         denied = self._unsafe(machine, wanted, status) if is_next and self._may_change() else BUSY
         if denied is not None:
             done(denied)
+        elif machine.version < version_of(wanted):
+            again = partial(self.request, machine, wanted, deadline, done)
+            self._upgrades.prepare(machine, wanted, again, done)
         elif status.name in voters(wanted):
             self._propose(machine, wanted, done)
         else:

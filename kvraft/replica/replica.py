@@ -77,7 +77,7 @@ from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.space import Admission
 from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
-from kvraft.replica.upgrades import Upgrades, waits_for
+from kvraft.replica.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.watches import Alarm, WatchHub
 
 # -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
@@ -267,6 +267,7 @@ class Replica:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
+        upgrades = Upgrades(consensus, limits, submit=submit, membership=members, event=event)
         # Make this term's first entry unique. A bootstrap entry already has a random cluster ID.
         if self.machine.cluster_id:
             self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
@@ -274,11 +275,12 @@ class Replica:
             ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
             Ticker(limits.tick_max_ms),
             members,
-            Upgrades(consensus, limits, submit=submit, membership=members),
+            upgrades,
             ClusterNameProposer(consensus, submit),
             Reconfiguration(
                 consensus,
                 membership=members,
+                upgrades=upgrades,
                 handover=self.handover,
                 too_small=self._too_small,
                 event=event,
@@ -293,8 +295,9 @@ class Replica:
             done(Answer(refused, self.machine.revision, self.machine.index))
             return
         version = self.machine.version
-        if version < NEWEST_VERSION and version < version_of(command):
-            done(self._not_yet(command))
+        is_early = version < NEWEST_VERSION and version < version_of(command)
+        if is_early and (early := too_early(self.consensus, self.machine, command)):
+            done(early)
             return
         denied = None if self._has_accepted else self._denied()
         if denied is not None:
@@ -669,11 +672,6 @@ class Replica:
         self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
         if not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._accepted()
-
-    def _not_yet(self, command: Command) -> Denied:
-        waits = waits_for(self.consensus, self.machine, version_of(command))
-        text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
-        return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
 
     def _no_quorum(self, text: str) -> Denied:
         limits = self._limits

@@ -1,16 +1,32 @@
-"""Switches the cluster to a newer version once every member supports it (`core.versions`)."""
+"""Switches the cluster to a newer version once its members support it (`core.versions`).
 
-from collections.abc import Callable, Mapping
+The upgrade never waits for an absent learner. It waits for an absent voter, until an operator asks
+to remove or replace an absent voter and that change needs the new version. If a skipped member
+returns with an older release, its peers refuse its handshake until it is upgraded.
+"""
+
+from collections.abc import Callable, Collection, Mapping
 
 from kvraft.consensus.interface import Consensus, Hello
-from kvraft.core.commands import EMPTY_SLOT, Member, MemberDisk, Outcome, Reason, Upgrade
+from kvraft.core.commands import (
+    EMPTY_SLOT,
+    Command,
+    Configure,
+    Member,
+    MemberDisk,
+    Outcome,
+    Reason,
+    Upgrade,
+    version_of,
+)
 from kvraft.core.machine import StateMachine
-from kvraft.core.versions import HELD, RELEASES, known_version
+from kvraft.core.members import voters
+from kvraft.core.versions import HELD, RELEASES, SKIPS_MEMBERS_SINCE, known_version
 from kvraft.replica.leadership import MemberProposer
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied
+from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied, Done
 
-Submit = Callable[[MemberDisk | Upgrade, Callable[[Answer | Denied], None]], None]
+Submit = Callable[[MemberDisk, Done], None]
 
 
 class Upgrades:
@@ -18,7 +34,8 @@ class Upgrades:
 
     Members can be downgraded until the cluster version is raised. Version changes are proposed one
     at a time. They wait for any pending disk ID change, which they would otherwise overwrite
-    because both are stored in the same member record.
+    because both are stored in the same member record. An upgrade and a membership change exclude
+    each other, so that a skipped learner cannot become a voter at the same time.
     """
 
     def __init__(
@@ -28,11 +45,14 @@ class Upgrades:
         *,
         submit: Submit,
         membership: MemberProposer,
+        event: Callable[[str], None],
     ) -> None:
         self._consensus = consensus
         self._pause_s = limits.upgrade_pause_ms / 1000
         self._submit = submit
         self._membership = membership
+        self._event = event
+        self._is_leading = True
         self._submitted = False
         self._hold: bool | None = None
         """An operator's pending request to hold (True) or allow (False) the upgrade, or None."""
@@ -44,7 +64,7 @@ class Upgrades:
     def step(self, machine: StateMachine, now: float) -> None:
         """Propose a member's changed version, or upgrade the cluster if all members are ready."""
         self.poll_at = now + self._pause_s
-        if self._submitted or self._membership.is_joining:
+        if self._is_busy:
             return
         hellos = present(self._consensus)
         too_late = self._too_late(machine) if self._hold else None
@@ -55,14 +75,51 @@ class Upgrades:
             version = self._version(member, hellos) | (HELD if held else 0)
             if member.disk_id != EMPTY_SLOT and member.command_version != version:
                 # Use the committed disk ID, because the ID in the handshake may be uncommitted.
-                self._propose(MemberDisk(Member(member.name, member.disk_id, version)))
+                self._submitted = True
+                self._submit(
+                    MemberDisk(Member(member.name, member.disk_id, version)), self._answered
+                )
                 return
         self._settle(None)
-        if held or hellos.keys() != machine.members.keys():
-            return
-        newest = min(hello.command_version for hello in hellos.values())
-        if newest > machine.version and not obstacles(machine.members, newest):
-            self._propose(Upgrade(newest))
+        if upgrade := self._possible(machine, hellos):
+            self._propose(upgrade, self._answered)
+
+    def prepare(
+        self, machine: StateMachine, wanted: Configure, proceed: Callable[[], None], done: Done
+    ) -> None:
+        """Upgrade the cluster for a membership change that has passed all other checks.
+
+        Calls `proceed` once the new version is in use, or else `done` with the reason.
+        """
+
+        def answered(outcome: Answer | Denied) -> None:
+            if self._is_leading and machine.version >= version_of(wanted):
+                proceed()
+            else:  # the membership change was not proposed, whatever happened to the upgrade
+                done(pending([outcome.message] if isinstance(outcome, Denied) else []))
+
+        upgrade = self._possible(machine, present(self._consensus), wanted)
+        if upgrade is None or self._is_busy or self._hold is not None:
+            done(pending(waits_for(self._consensus, machine, version_of(wanted), wanted)))
+        else:
+            self._propose(upgrade, answered)
+
+    @property
+    def _is_busy(self) -> bool:
+        return self._submitted or self._membership.is_joining or self._membership.is_configuring
+
+    def _possible(
+        self, machine: StateMachine, hellos: Mapping[str, Hello], command: Command | None = None
+    ) -> Upgrade | None:
+        """Return the upgrade that both the handshakes and the member table allow now, or None."""
+        without = skipped(machine, hellos, command)
+        awaited = machine.members.keys() - without
+        if not awaited <= hellos.keys():
+            return None
+        newest = min(hellos[name].command_version for name in awaited)
+        if newest <= machine.version or (without and newest < SKIPS_MEMBERS_SINCE):
+            return None
+        return None if obstacles(machine.members, newest, without) else Upgrade(newest, without)
 
     def hold(
         self, machine: StateMachine, deadline: float, done: BarrierDone, *, held: bool
@@ -85,6 +142,7 @@ class Upgrades:
 
     def stop(self) -> None:
         """Fail pending requests with the outcome UNKNOWN, because this node is stepping down."""
+        self._is_leading = False
         text = "this node is no longer the leader"
         self._settle(
             Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
@@ -113,9 +171,14 @@ class Upgrades:
         text = f"no upgrade is pending: the cluster uses the newest version, {machine.version}"
         return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
 
-    def _propose(self, command: MemberDisk | Upgrade) -> None:
-        self._submitted = True
-        self._submit(command, self._answered)
+    def _propose(self, upgrade: Upgrade, done: Done) -> None:
+        if upgrade.without:
+            self._event(
+                f"upgrading the cluster to version {upgrade.version} without the absent members "
+                f"{', '.join(upgrade.without)}, which need kvraft {RELEASES[upgrade.version]} or "
+                "newer to return"
+            )
+        self._membership.configure(upgrade, done)
 
     def _answered(self, _outcome: Answer | Denied) -> None:
         self._submitted = False
@@ -128,14 +191,57 @@ class Upgrades:
         return hello.command_version
 
 
-def waits_for(consensus: Consensus, machine: StateMachine, version: int) -> list[str]:
-    """Return the reasons why the cluster does not use `version` yet. Works on any node."""
+def too_early(consensus: Consensus, machine: StateMachine, command: Command) -> Denied | None:
+    """Refuse a command that needs a newer version, unless the leader can upgrade for it."""
+    waits = waits_for(consensus, machine, version_of(command), command)
+    if not waits and _drops_absent_voter(machine, present(consensus), command):
+        return None
+    return pending(waits)
+
+
+def pending(waits: Collection[str]) -> Denied:
+    text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
+    return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
+
+
+def waits_for(
+    consensus: Consensus, machine: StateMachine, version: int, command: Command | None = None
+) -> list[str]:
+    """Return the reasons why the cluster does not use `version` yet. Works on any node.
+
+    `command` is the request that needs the version, if there is one.
+    """
     if machine.version >= version or not machine.cluster_id:
         return []
     heard = {name: hello.command_version for name, hello in present(consensus).items()}
-    found = obstacles(machine.members, version, heard)
-    away = [name for name in machine.members if name not in heard]
+    without = skipped(machine, heard, command)
+    needed = max(version, SKIPS_MEMBERS_SINCE) if without else version
+    away = [name for name in machine.members if name not in heard and name not in without]
+    found = obstacles(machine.members, needed, without, heard)
     return found or [f"{name} is not connected" for name in away]
+
+
+def skipped(
+    machine: StateMachine, connected: Collection[str], command: Command | None
+) -> tuple[str, ...]:
+    """Return the absent members that an upgrade for this command does not wait for.
+
+    If the command drops one absent voter, all of them are skipped. Otherwise a cluster that has
+    lost two machines could replace neither.
+    """
+    absent = machine.members.keys() - connected
+    if not _drops_absent_voter(machine, connected, command):
+        absent -= voters(machine.configuration)
+    return tuple(sorted(absent))
+
+
+def _drops_absent_voter(
+    machine: StateMachine, connected: Collection[str], command: Command | None
+) -> bool:
+    if not isinstance(command, Configure):
+        return False
+    absent = voters(machine.configuration).difference(connected)
+    return bool(absent - voters(command))
 
 
 def present(consensus: Consensus) -> dict[str, Hello]:
@@ -151,16 +257,21 @@ def is_held(members: Mapping[str, Member]) -> bool:
 
 
 def obstacles(
-    members: Mapping[str, Member], version: int, heard: Mapping[str, int] | None = None
+    members: Mapping[str, Member],
+    version: int,
+    without: Collection[str],
+    heard: Mapping[str, int] | None = None,
 ) -> list[str]:
     """Return the reasons why the cluster cannot upgrade to `version`, one line each.
 
-    `heard` maps connected members to their current versions, which override the stored ones.
+    The members in `without` are skipped. `heard` maps connected members to their current versions,
+    which override the stored ones.
     """
     found = (
         ["the upgrade is on hold (resume it with `kvraft upgrade go`)"] if is_held(members) else []
     )
-    for name, member in sorted(members.items()):
+    for name in sorted(members.keys() - without):
+        member = members[name]
         known = (heard or {}).get(name, known_version(member.command_version))
         if member.disk_id == EMPTY_SLOT:
             found.append(f"{name} has not joined (start it, on an empty directory)")

@@ -146,7 +146,7 @@ class Traffic(LockTraffic):
                 c.Member(choice(["n1", "n2", "n3"]), choice([1] * 9 + [0]), version)
             )
         if roll < 0.7:
-            return c.Upgrade(NEWEST_VERSION)
+            return c.Upgrade(NEWEST_VERSION, choice([(), (), ("n3",), ("n1", "n9")]))
         names = ["leases", "holders_per_lock", "waiters_per_lock", "key_retention_ms", "none"]
         return c.SetLimits((c.Limit(choice(names), choice([1, 2, 3, 4, 0])),))
 

@@ -398,12 +398,13 @@ class Model(Locks):
         """Switch to a newer version of the replicated command format, starting with the next log
         entry.
 
-        The upgrade is rejected unless every member is ready for that version.
+        The upgrade is rejected unless every member that it does not skip is ready.
         """
         if command.version > self.next_version:
             for member in self.members.values():
                 is_held = member.command_version >= HELD
-                if is_held or not member.disk_id or member.command_version < command.version:
+                is_ready = member.disk_id and member.command_version >= command.version
+                if is_held or not (is_ready or member.name in command.without):
                     raise Refusal(Reason.UPGRADE_PENDING)
             self.next_version = command.version
         return UpgradeResult(self.next_version)

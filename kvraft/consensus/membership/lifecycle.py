@@ -140,6 +140,7 @@ class Membership:
             next_disk_id=identity.next_disk_id,
             is_configured=self.configurations.is_recorded,
             is_learner=self._shared.name in self._shared.configuration.learners,
+            learners=self._shared.configuration.learners,
             address=identity.addresses.own or (listed.address if listed else ""),
             reads_codes=True,
         )

@@ -49,6 +49,7 @@ _START = struct.Struct(">QQI")  # a term's first log index, the term, and a chec
 _MEMBER = struct.Struct(">QB")  # a member's disk ID and the length of its name, which follows
 _TAG = struct.Struct(">BB")  # tag and length of an optional field, added in release 0.3
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
+_LEARNERS = 16  # one byte for each learner: its position in the sorted list of members
 _CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
@@ -180,6 +181,7 @@ def _tagged(hello: Hello) -> bytes:
         _FLAGS_OF_NODE: flags.to_bytes() if flags else b"",
         _ADDRESS: _bounded("address", hello.address, MAX_ADDRESS_BYTES),
         _MEANT_FOR: _bounded("node name", hello.meant_for, MAX_NAME_BYTES),
+        _LEARNERS: bytes(at for at, it in enumerate(sorted(hello.members)) if it in hello.learners),
     }
     return b"".join(_TAG.pack(tag, len(data)) + data for tag, data in fields.items() if data)
 
@@ -250,6 +252,7 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
         cluster_name=_text(fields.get(_CLUSTER_NAME, b"")),
         is_configured=bool(flags & _CONFIGURED),
         is_learner=bool(flags & _LEARNER),
+        learners=frozenset(it for at, it in enumerate(members) if at in fields.get(_LEARNERS, b"")),
         address=_text(fields.get(_ADDRESS, b"")),
         meant_for=_text(fields.get(_MEANT_FOR, b"")),
         reads_codes=bool(flags & _READS_CODES),

@@ -72,6 +72,11 @@ def test_round_trip(hello):
     assert HelloReader(answer=True).feed(encode_ack(hello)) == hello
 
 
+def test_a_hello_names_the_learners_among_its_members():
+    hello = replace(HELLO, members={"n3": 0, "n1": 3, "n2": 4}, learners=frozenset({"n3"}))
+    assert HelloReader(answer=False).feed(encode_hello(hello)) == hello
+
+
 def test_every_truncation_waits_and_every_split_works():
     data = encode_hello(HELLO)
     for cut in range(len(data)):

@@ -125,6 +125,7 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (MemberDisk(Member("n", 7)), "09", "016e" + Q(7) + "0200"),
         (HashMarker(3), "0a", Q(3)),
         (Upgrade(3), "19", "0300"),
+        (Upgrade(5, ("a", "b")), "19", "0500" + "02" + "0161" + "0162"),
         (SetLimits((Limit("leases", 5),)), "1a", "01" + "06" + b"leases".hex() + Q(5)),
         (NameCluster("shop"), "1b", "04" + b"shop".hex()),
         (

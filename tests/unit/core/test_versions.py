@@ -72,6 +72,20 @@ def test_a_version_waits_until_every_member_knows_it(late, names):
     assert machine.version == 2
 
 
+@pytest.mark.parametrize("late", [Member("n3", 13), Member("n3", EMPTY_SLOT)])
+def test_a_version_does_not_wait_for_the_members_that_it_skips(late):
+    machine = bootstrapped()
+    apply(machine, *knowing(5), MemberDisk(late))
+    assert apply(machine, Upgrade(5, ("n2",))).message == "version 5 is not known to n3"
+    assert apply(machine, Upgrade(5, ("n3",))) == UpgradeResult(5)
+
+
+def test_the_hold_of_a_skipped_member_counts():
+    machine = bootstrapped()
+    apply(machine, *knowing(5), MemberDisk(Member("n3", 13, FIRST_VERSION | HELD)))
+    assert apply(machine, Upgrade(5, ("n3",))).reason is Reason.UPGRADE_PENDING
+
+
 def test_a_new_version_holds_from_the_next_entry_on():
     machine = bootstrapped()
     apply(machine, Put(b"k", b'{"a":1.50,"b":1}'), *knowing(3))

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvraft.consensus.interface import Failure
 from kvraft.core.commands import (
     Entry,
     Limit,
@@ -15,6 +16,7 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
+from kvraft.core.members import with_learners, without
 from kvraft.core.results import LimitsResult
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
 from kvraft.replica.leadership import MemberProposer
@@ -237,3 +239,104 @@ def test_absent_nodes_are_named(rig):
     rig.replica.apply(rig.consensus.applied_index, encode_entry(newer))
     settle(rig)
     assert rig.replica.status().upgrade_waits_for == ["n3 is not connected"]
+
+
+# -- Upgrades without an absent voter
+
+
+def lose_n3(rig, **versions: int) -> None:
+    """Run n3 on the first release, and then disconnect it."""
+    run(rig, n3=FIRST_VERSION, **versions)
+    settle(rig)
+    del rig.consensus.known["n3"]
+
+
+def remove(rig, name: str) -> list:
+    return rig.submit(without(rig.replica.machine.configuration, name, allow_single=False))
+
+
+def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
+    lose_n3(rig)
+    assert settle(rig) == []
+    outcomes = remove(rig, "n3")
+
+    assert settle(rig) == [Upgrade(NEWEST_VERSION, ("n3",))]
+    assert not isinstance(outcomes[0], Denied)
+    assert list(rig.replica.machine.members) == ["n1", "n2"]
+    assert any("without the absent members n3" in line for line in rig.runtime.events)
+
+
+def put_on_hold(rig) -> None:
+    hold(rig, held=True)
+    settle(rig)
+
+
+def downgrade_n2(rig) -> None:
+    rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], command_version=4)
+    settle(rig)
+
+
+def let_n2_lag(rig) -> None:
+    rig.consensus.behind = "n2"
+    for _ in range(10):  # ticks that are too short for a poll of the versions
+        rig.tick(0.1)
+
+
+def reconnect_n3(rig) -> None:
+    run(rig, n3=FIRST_VERSION)
+
+
+@pytest.mark.parametrize(
+    ("prepare", "words"),
+    [
+        (put_on_hold, "the upgrade is on hold"),
+        (downgrade_n2, "n2 runs kvraft 0.3"),
+        (let_n2_lag, "would lack a quorum"),
+        (reconnect_n3, "n3 runs kvraft 0.1"),
+    ],
+)
+def test_a_refused_removal_upgrades_nothing(rig, prepare, words):
+    lose_n3(rig)
+    prepare(rig)
+    (denied,) = remove(rig, "n3")
+
+    assert denied.outcome is Outcome.NOT_APPLIED
+    assert words in denied.message
+    assert settle(rig) == []
+
+
+def test_a_hold_that_is_not_stored_yet_stops_the_upgrade_for_a_removal(rig):
+    lose_n3(rig)
+    held = hold(rig, held=True)
+    (denied,) = remove(rig, "n3")
+    settle(rig)
+
+    assert (denied.reason, held) == (Reason.UPGRADE_PENDING, [None])
+    assert rig.replica.machine.version == FIRST_VERSION
+
+
+def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):
+    lose_n3(rig)
+    (denied,) = rig.submit(with_learners(rig.replica.machine.configuration, {"n4": "h:1"}))
+
+    assert "n3 runs kvraft 0.1" in denied.message
+    assert settle(rig) == []
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_a_leader_that_steps_down_during_the_upgrade_drops_the_removal(rig, is_committed):
+    lose_n3(rig)
+    outcomes = remove(rig, "n3")
+    rig.tick()
+    rig.replica.on_following("n2", 2, "heard n2")
+    if is_committed:
+        rig.consensus.commit()
+    else:
+        rig.consensus.fail(next(iter(Failure)))
+    rig.lead()
+    settle(rig)
+
+    assert [(it.reason, it.outcome) for it in outcomes] == [
+        (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)
+    ]
+    assert "n3" in rig.replica.machine.members

@@ -7,6 +7,7 @@ mutants with each new feature.
 """
 
 from kvraft_chaos.simulation.mutants import (
+    absent,
     consensus,
     damage,
     growth,
@@ -20,6 +21,7 @@ from kvraft_chaos.simulation.mutants.registry import MUTANTS, Mutant
 __all__ = [
     "MUTANTS",
     "Mutant",
+    "absent",
     "consensus",
     "damage",
     "growth",

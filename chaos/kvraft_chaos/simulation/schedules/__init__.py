@@ -2,6 +2,7 @@
 
 from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (
+    absent,
     clients,
     copies,
     damage,
@@ -17,6 +18,7 @@ from kvraft_chaos.simulation.schedules import (
 
 __all__ = [
     "SCHEDULES",
+    "absent",
     "clients",
     "copies",
     "damage",

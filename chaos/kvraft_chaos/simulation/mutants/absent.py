@@ -1,0 +1,59 @@
+"""Mutants of the rules for upgrades and repairs while a member is absent."""
+
+from collections.abc import Collection, Mapping
+
+from kvraft.consensus.interface import Hello
+from kvraft.core.machine import StateMachine
+from kvraft.datadir import quarantine
+from kvraft.replica import upgrades
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
+
+
+@mutant("an_upgrade_skips_an_absent_learner", "blocked")
+def upgrade_waits_for_absent_learners() -> Patch:
+    """Bug: a learner that has never started blocks the upgrade of the cluster."""
+
+    def nobody(*_: object) -> tuple[str, ...]:
+        return ()
+
+    return replaced(upgrades, "skipped", nobody)
+
+
+@mutant("two_dead_voters_of_an_old_release_are_removed_in_turn", "used-too-early")
+def upgrade_skips_absent_voters_unasked() -> Patch:
+    """Bug: the leader upgrades the cluster as soon as the nodes of the old release are down."""
+
+    def absent(machine: StateMachine, connected: Collection[str], _: object) -> tuple[str, ...]:
+        return tuple(sorted(machine.members.keys() - connected))
+
+    return replaced(upgrades, "skipped", absent)
+
+
+@mutant("a_refused_removal_upgrades_nothing", "used-too-early")
+def any_member_change_forces_an_upgrade() -> Patch:
+    """Bug: a request to remove a healthy member upgrades the cluster without an absent voter."""
+
+    def is_request(_machine: StateMachine, _connected: Collection[str], command: object) -> bool:
+        return command is not None
+
+    return replaced(upgrades, "_drops_absent_voter", is_request)
+
+
+@mutant("a_repair_skips_an_absent_learner", "blocked")
+def repair_waits_for_absent_learners() -> Patch:
+    """Bug: a learner that has never started keeps a node with corrupt data from rejoining."""
+
+    def by_own_report(name: str, heard: Mapping[str, Hello]) -> bool:
+        return name in heard and heard[name].is_learner
+
+    return replaced(quarantine, "is_learner", by_own_report)
+
+
+@mutant("a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner", "set-aside")
+def repair_trusts_one_report_of_a_learner() -> Patch:
+    """Bug: a node discards its data if one member takes an absent voter for a learner."""
+
+    def by_any_report(name: str, heard: Mapping[str, Hello]) -> bool:
+        return any(name in each.learners for each in heard.values())
+
+    return replaced(quarantine, "is_learner", by_any_report)

@@ -1,0 +1,136 @@
+"""Scripted tests of upgrades and repairs while a member is absent."""
+
+from kvraft.core.commands import Reason
+from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.problems import Code
+from kvraft.storage.set_aside import is_set_aside
+from kvraft_chaos.simulation.members import Cluster
+from kvraft_chaos.simulation.nemesis import WAL
+from kvraft_chaos.simulation.node import DATA, Settings
+from kvraft_chaos.simulation.schedule import Findings, findings, process, schedule
+from kvraft_chaos.simulation.schedules.clients import machine
+from kvraft_chaos.simulation.schedules.damage import rot
+from kvraft_chaos.simulation.world import World
+
+REAL = Settings(replica=True)
+SETTLE_S = 3.0
+"""Seconds after which the leader has performed any upgrade or promotion that is possible."""
+WITH_LEARNERS = 4
+"""The first cluster version that has learners."""
+
+
+def _mixed(world: World, names: str, **versions: int) -> Cluster:
+    """Start a cluster that A leads. The nodes in `versions` run an older release."""
+    cluster = Cluster(world, names)
+    for name, version in versions.items():
+        world[name].command_version = version
+    world.hold_timers(*names[1:])
+    world.restart(*names)
+    world.lead("A")
+    world.release_timers()
+    world.run(SETTLE_S)
+    return cluster
+
+
+def _install_newest(world: World, name: str) -> None:
+    world.crash(name)
+    world[name].command_version = NEWEST_VERSION
+    world.restart(name)
+    world.run(SETTLE_S)
+
+
+def _is_reported_as_old(world: World, name: str) -> bool:
+    return any(it.is_about(name, Code.VERSION_TOO_OLD) for it in world["A"].problems())
+
+
+def _removal(cluster: Cluster, at: str, name: str) -> Reason | None:
+    """Ask a node to remove a member; return the reason for a refusal, or None."""
+    outcomes = cluster.remove(at, name)
+    cluster.world.until(lambda: outcomes)
+    return getattr(outcomes[0], "reason", None)
+
+
+@schedule(size=4, settings=REAL)
+def an_upgrade_skips_an_absent_learner(world: World) -> Findings:
+    """The cluster upgrades without the learner D, which later starts with the older release."""
+    cluster = _mixed(world, "ABC", C=WITH_LEARNERS, D=WITH_LEARNERS)
+    cluster.join("D", "A")
+    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    _install_newest(world, "C")
+    if machine(world, "A").version != NEWEST_VERSION:
+        return {"blocked"}
+    world.restart("D")
+    world.run(SETTLE_S)
+    is_promoted, is_reported = "D" in cluster.voters, _is_reported_as_old(world, "D")
+    refusal = _removal(cluster, "B", "D")
+    return findings(promoted=is_promoted, unexplained=not is_reported, stuck=refusal)
+
+
+@schedule(size=5, settings=REAL)
+def two_dead_voters_of_an_old_release_are_removed_in_turn(world: World) -> Findings:
+    """The removal of D upgrades the cluster. The old nodes then return, and E is upgraded late."""
+    cluster = _mixed(world, "ABCDE", D=FIRST_VERSION, E=FIRST_VERSION)
+    world.crash("D", "E")
+    world.run(SETTLE_S)
+    is_early = machine(world, "A").version != FIRST_VERSION
+    if _removal(cluster, "B", "D"):
+        return findings(blocked=True, used_too_early=is_early)
+    world.restart("D", "E")
+    written = world.write("A")
+    world.run(SETTLE_S)
+    is_reported = _is_reported_as_old(world, "E")
+    _install_newest(world, "E")
+    return findings(
+        used_too_early=is_early,
+        unexplained=not is_reported,
+        no_service=not written.acknowledged,
+        left_out=machine(world, "E").configuration != cluster.listed,
+    )
+
+
+@schedule(size=5, settings=REAL)
+def a_refused_removal_upgrades_nothing(world: World) -> Findings:
+    """E is dead and runs an old release, but the operator asks to remove the healthy D."""
+    cluster = _mixed(world, "ABCDE", E=FIRST_VERSION)
+    world.crash("E")
+    world.run(1.0)
+    refusal = _removal(cluster, "B", "D")
+    return findings(
+        used_too_early=machine(world, "A").version != FIRST_VERSION, not_refused=not refusal
+    )
+
+
+def _restart_damaged(world: World, name: str) -> bool:
+    """Restart a node with a corrupt log; return whether the node has set its data aside."""
+    world.crash(name)
+    rot(world, name, WAL)
+    world[name].rejoin = True
+    world[name].start()
+    return any(map(is_set_aside, world[name].disk.listdir(DATA)))
+
+
+@schedule(size=4, settings=REAL)
+def a_repair_skips_an_absent_learner(world: World) -> Findings:
+    """B discards its corrupt data and rejoins, although the learner D has never started."""
+    cluster = _mixed(world, "ABC")
+    cluster.join("D", "A")
+    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    world.run(1.0)
+    if not _restart_damaged(world, "B"):
+        return {"blocked"}
+    world.until(lambda: process(world, "B").is_member())
+    return set()
+
+
+@schedule(size=4, settings=REAL)
+def a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner(world: World) -> Findings:
+    """C lacks the entry that has promoted D. B must keep its corrupt data while D is down."""
+    cluster = _mixed(world, "ABC")
+    cluster.join("D", "A")
+    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    world.run(1.0)
+    world.cut("A", "C")
+    world.restart("D")
+    world.until(lambda: "D" in cluster.voters)
+    world.crash("D")
+    return findings(set_aside=_restart_damaged(world, "B"))
