@@ -16,6 +16,7 @@ import grpc
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client import redirection
 from kvraft_client._sync.discovery import Discovery
+from kvraft_client._sync.redial import NodeSearch
 from kvraft_client._backends import threads as backend
 from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Metrics
@@ -177,8 +178,11 @@ class Caller:
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self._probes = Probes(self._probe)
         self._budget = RetryBudget()
-        self._channels: dict[str, backend.Channel] = {}
-        self._parents: dict[str, backend.Channel] | None = None
+        self._channels: dict[object, backend.Channel] = {}
+        """All open channels. The key of the channel that calls use is its address. An extra
+        channel, which is being tried out or drained, is its own key.
+        """
+        self._parents: dict[object, backend.Channel] | None = None
         """The parent process's connections, kept referenced after a fork. Closing them in the child
         would also break them in the parent.
         """
@@ -446,16 +450,23 @@ class Caller:
 
     def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its node name and the leader's name. A node responds even without a
-        quorum.
+        quorum. After a failed call, also look for a better node behind the same address.
         """
+        redials = self._endpoints.redials(address)
         try:
-            status = self.channel(address).unary(STATUS, cluster_pb2.StatusRequest(), limit_s)
+            if redials.is_suspect:
+                status = NodeSearch(self, address, redials).run(limit_s)
+            else:
+                request = cluster_pb2.StatusRequest()
+                status = self.channel(address).unary(STATUS, request, limit_s)
         except grpc.RpcError as error:
             failure = failure_from(error, address, sent=False)
             if failure.code in _NOT_HEARD or failure.reason == OTHER_CLUSTER:
                 raise AttemptError(failure) from error
             # The node is reachable, although it rejected the status request.
             self.learn(address, kv_pb2.ResponseHeader())
+            with self.lock:
+                redials.trust()
             return
         wanted = self.config.cluster
         # Up-to-date nodes reject a status request that names the wrong cluster. This node accepted
@@ -469,6 +480,8 @@ class Caller:
             raise AttemptError(older)
         self.learn(address, status.header, sent=False)
         with self.lock:
+            if status.quorum_reachable:
+                redials.trust()
             leader = status.leader if status.HasField("leader") else None
             self._endpoints.leader_is(
                 leader or None, status.header.raft_term, status.leader_endpoint
@@ -525,6 +538,7 @@ class Caller:
         raise AttemptError(failure)
 
     def channel(self, address: str) -> backend.Channel:
+        """Return the channel that calls to an endpoint use. Open it if necessary."""
         check_python()
         detect_fork()
         with self.lock:
@@ -544,6 +558,32 @@ class Caller:
                 channel = self._channels.setdefault(address, made)
             return channel
 
+    def extra_channel(self, address: str) -> backend.Channel:
+        """Open another channel to an endpoint. Calls do not use it until it is adopted."""
+        with self.lock:
+            self.channel(address)  # Raises an error if the client is closed.
+            made = backend.Channel(address, self.config, self.nesting, shuffle=True)
+            return self._channels.setdefault(made, made)
+
+    def adopt(self, channel: backend.Channel) -> None:
+        """Make later calls use an extra channel. The previous channel becomes an extra channel."""
+        with self.lock:
+            if self._channels.pop(channel, None) is None:
+                return  # The channel was closed, for example before a fork.
+            previous = self._channels.get(channel.address)
+            self._channels[channel.address] = channel
+            if previous is not None:
+                self._channels[previous] = previous
+        _LOG.info("switched to a new connection to %s", channel.address)
+
+    def is_extra(self, channel: backend.Channel) -> bool:
+        """Return whether a channel is open, but not used for new calls."""
+        return channel in self._channels
+
+    def close_extra(self, channel: backend.Channel) -> None:
+        """Close a channel if it is an extra channel. Its streams resume on another channel."""
+        self._close(channel, "the connection was replaced")
+
     def ask(
         self,
         address: str,
@@ -561,14 +601,17 @@ class Caller:
         """Close the connections to all addresses not in `kept`. Calls that were using those
         connections are retried on another endpoint.
         """
-        why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the endpoint was removed", sent=False)
         with self.lock:
-            unused = [address for address in self._channels if address not in kept]
-        for address in unused:
-            with self.lock:
-                channel = self._channels.pop(address, None)
-            if channel is not None:
-                backend.shielded(partial(channel.close, why))
+            unused = [key for key, each in self._channels.items() if each.address not in kept]
+        for key in unused:
+            self._close(key, "the endpoint was removed")
+
+    def _close(self, key: object, reason: str) -> None:
+        with self.lock:
+            channel = self._channels.pop(key, None)
+        if channel is not None:
+            why = CallFailed(grpc.StatusCode.UNAVAILABLE, reason, sent=False)
+            backend.shielded(partial(channel.close, why))
 
     def reconfigure(self) -> None:
         """Switch to or from the in-memory store of a test fixture, and discard all knowledge of the

@@ -1,8 +1,10 @@
 """Decides whether, when and at which endpoint to retry a failed call."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, StrEnum
+
+from kvraft_client.policy.redial import Redials
 
 # -- Failures and their outcomes
 
@@ -148,6 +150,7 @@ class _EndpointState:
     """Whether the endpoint used to belong to the client's cluster, and now reports a different
     cluster.
     """
+    redials: Redials = field(default_factory=Redials)
 
 
 class Endpoints:
@@ -251,7 +254,13 @@ class Endpoints:
             return True
         if mutation and now - known.heard_at > self._quiet_s:
             return True
+        if now >= known.redials.due_at or (known.failures and known.redials.is_suspect):
+            return True
         return self.leader is None and now - known.asked_at > REASK_S
+
+    def redials(self, address: str) -> Redials:
+        """Return the schedule of new connections to an endpoint."""
+        return self._known[address].redials
 
     def probing(self, address: str, now: float) -> None:
         """Record that a status request was sent to an endpoint, so that concurrent calls do not
@@ -487,6 +496,8 @@ _ROUNDS: dict[str | None, int] = {
     "NO_SPACE": _ROUNDS_NO_SPACE,
 }
 _ELSEWHERE = frozenset({"NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", "CORRUPT", OTHER_CLUSTER})
+_UNFIT_NODE = frozenset({None, "NO_QUORUM", "SHUTTING_DOWN"})
+"""The failure reasons after which another node behind the same address may be able to serve."""
 
 
 def may_retry(failure: Failure, effect: Effect) -> bool:
@@ -685,6 +696,8 @@ class Attempts:
     ) -> None:
         if failure.code == "DEADLINE_EXCEEDED":
             self._patience_s = 2 * self._limit_s
+        if failure.reason in _UNFIT_NODE:
+            endpoints.redials(failure.endpoint).suspect(now, len(endpoints.addresses))
         if failure.reason is None:
             endpoints.failed(failure.endpoint, now, random())
             return

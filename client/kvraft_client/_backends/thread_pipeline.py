@@ -1,0 +1,316 @@
+"""The sync client's pipeline: the calls of one channel share a gRPC stream."""
+
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import inf
+from queue import Empty, SimpleQueue
+from typing import Any, Protocol
+
+import grpc
+
+from kvraft.v1 import kv_pb2
+from kvraft_client._backends.nesting import Nesting, Serving
+from kvraft_client.contact import ChannelHealth
+from kvraft_client.environment import (
+    NO_THREAD,
+    boot_time,
+)
+from kvraft_client.errors import Exhausted, KvraftError
+from kvraft_client.naming import Metadata, is_confirmed
+from kvraft_client.rpc import (
+    PIPELINE,
+    CallFailed,
+    Method,
+    PipelinedCall,
+    Response,
+    Window,
+    ended,
+    late,
+    request_of,
+    settle_all,
+    settle_broken,
+)
+
+WAKE_UP_S = 0.5
+"""Maximum duration of one blocking wait. Python misses a Ctrl-C that arrives just before a thread
+blocks, so long waits wake up at this interval.
+"""
+
+
+def start(thread: threading.Thread, refusal: type[KvraftError] = Exhausted) -> None:
+    """Start a thread. Raise the error class `refusal` if the process has too many threads."""
+    try:
+        thread.start()
+    except RuntimeError as error:
+        if sys.is_finalizing():
+            raise
+        raise refusal(NO_THREAD) from error
+
+
+def own_thread(nesting: Nesting, method: Method[Any, Response]) -> Callable[[bytes], Response]:
+    """Return a response parser that also marks the thread it runs on as a gRPC I/O thread.
+
+    Client calls on a marked thread, such as from `__del__`, use other connections to avoid a
+    deadlock.
+    """
+    parse = method.response.FromString
+
+    def parse_there(data: bytes) -> Response:
+        nesting.serve()
+        return parse(data)
+
+    return parse_there
+
+
+class Connected(Protocol):
+    """The parts of a connection that a pipeline needs."""
+
+    channel: grpc.Channel
+    contact: ChannelHealth
+    metadata: Metadata | None
+
+
+class Pipeline:
+    """Multiplexes the calls to one endpoint over a gRPC stream, which it reopens after a
+    failure.
+    """
+
+    def __init__(self, connect: Callable[[], Connected], nesting: Nesting | None = None) -> None:
+        self._connect, self._nesting = connect, nesting or Nesting()
+        self._lock = threading.RLock()
+        self._stream: _Stream | None = None
+
+    def call(self, field: str, request: Any, timeout_s: float) -> Any:
+        return self._open().call(field, request, timeout_s)
+
+    def calls(self, field: str, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+        """Send several requests and return all responses. Raises an error if any request fails."""
+        stream = self._open()
+        replies = [stream.follow(field, each, timeout_s) for each in requests]
+        try:
+            return [each.read() for each in replies]
+        finally:
+            for each in replies:
+                each.cancel()
+
+    def follow(self, field: str, request: Any, timeout_s: float) -> "Replies":
+        """Send a streaming request, whose first response must arrive within `timeout_s` seconds."""
+        return self._open().follow(field, request, timeout_s)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a stream is open, which means that gRPC has already started its threads."""
+        return self._stream is not None and not self._stream.is_over
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether any caller expects a response."""
+        return self._stream is not None and self._stream.is_in_use
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a caller is waiting for the first response to a call."""
+        return self._stream is not None and self._stream.has_calls
+
+    def settle(self, limit_s: float) -> None:
+        """Wait until no call is in progress."""
+        stream = self._stream
+        if stream is not None:
+            stream.settle(limit_s)
+
+    def _open(self) -> "_Stream":
+        with self._lock:
+            stream = self._stream
+            if stream is None or stream.is_over:
+                stream = self._stream = _Stream(self._connect(), self._nesting)
+            return stream
+
+
+class _Stream:
+    """A bidirectional gRPC stream that carries many calls.
+
+    gRPC iterates over this object to get outgoing messages. A separate thread opens the stream and
+    reads the responses, so that Ctrl-C in an application thread never interrupts gRPC's code.
+    """
+
+    def __init__(self, connection: Connected, nesting: Nesting) -> None:
+        self._nesting, self._contact = nesting, connection.contact
+        self._end: CallFailed | None = None
+        self._metadata = connection.metadata
+        self._may_send = self._metadata is None
+        self._window = Window()
+        # Callers use the RLock directly, because its C implementation is safe from Ctrl-C.
+        # `Condition` and `Event` are written in Python, so Ctrl-C could leave them locked forever.
+        self._lock = threading.RLock()
+        self._news = threading.Condition(self._lock)
+        self._quiet = threading.Condition(self._lock)
+        """Notified when all calls have received their first response."""
+        self._multi: Any = connection.channel.stream_stream(
+            PIPELINE.path, PIPELINE.request.SerializeToString, own_thread(nesting, PIPELINE)
+        )
+        start(Serving(self._read, "kvraft pipeline", nesting))
+
+    @property
+    def is_over(self) -> bool:
+        return self._end is not None
+
+    @property
+    def is_in_use(self) -> bool:
+        with self._lock:
+            return self._window.is_in_use
+
+    @property
+    def has_calls(self) -> bool:
+        with self._lock:
+            return self._window.next_deadline < inf
+
+    def call(self, field: str, request: Any, timeout_s: float) -> Any:
+        came: SimpleQueue[Any] = SimpleQueue()
+        call = self._enter(field, request, timeout_s, came.put)
+        answer: Any = None
+        try:
+            with suppress(Empty):
+                answer = came.get(timeout=max(0.0, timeout_s))
+        finally:
+            sent = self.leave(call)
+        if answer is None:
+            answer = late(sent=sent) if came.empty() else came.get()
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    def follow(self, field: str, request: Any, timeout_s: float) -> "Replies":
+        came: SimpleQueue[Any] = SimpleQueue()
+        return Replies(self, self._enter(field, request, timeout_s, came.put), came)
+
+    def _enter(
+        self, field: str, request: Any, timeout_s: float, settle: Callable[[Any], None]
+    ) -> PipelinedCall:
+        deadline = boot_time() + timeout_s
+        call = PipelinedCall(field, request, request.ByteSize(), deadline, settle)
+        with self._lock:
+            self._window.enter(call)
+            if self._end is not None:  # The stream closed after the caller selected it.
+                settle_broken(self._window, self._end)
+            self._news.notify()
+        return call
+
+    def leave(self, call: PipelinedCall) -> bool:
+        """Stop tracking a call that its caller has abandoned. Return whether the call was sent."""
+        with self._lock:
+            return self._window.leave(call)
+
+    def settle(self, limit_s: float) -> None:
+        """Wait until no call is in progress."""
+        with self._lock:
+            self._quiet.wait_for(lambda: self._window.is_idle, max(0.0, limit_s))
+
+    def goes_on(self, call: PipelinedCall) -> bool:
+        """Return whether more responses are expected for a call."""
+        # Take the lock, because the reader thread holds it while delivering a response.
+        with self._lock:
+            return call.goes_on
+
+    def __iter__(self) -> "_Stream":
+        return self
+
+    def __next__(self) -> kv_pb2.PipelineRequest:
+        """Block until calls are ready to send, and return them as one message."""
+        self._nesting.serve()
+        self._nesting.heard(self)
+        with self._lock:
+            while not (self.is_over or (self._may_send and self._window.can_send)):
+                self._news.wait()
+            if self.is_over:
+                raise StopIteration
+            # Hold the lock while building the message, because a caller that times out clears its
+            # queued request from another thread.
+            return request_of(self._window.take(), boot_time())
+
+    def _read(self) -> None:
+        self._nesting.serve()
+        self._nesting.expect(self)  # gRPC will call `__next__` on a new thread.
+        error: Any = None
+        try:
+            call = self._multi(self, metadata=self._metadata)
+            if self._metadata is not None:
+                self._confirm(self._metadata, call)
+            for message in call:
+                self._contact.heard()
+                with self._lock:
+                    settle_all(self._window, message)
+                    if self._window.can_send:
+                        self._news.notify()
+                    elif self._window.is_idle:
+                        self._quiet.notify_all()
+        except grpc.RpcError as failed:
+            error = failed
+        # gRPC raises ValueError if the channel was closed before the call started.
+        except ValueError:
+            error = CallFailed(grpc.StatusCode.CANCELLED, "the client was closed before the call")
+        finally:
+            self._nesting.heard(self)
+            with self._lock:
+                self._end = ended(error)
+                self._contact.stream_ended(self._end)
+                settle_broken(self._window, self._end)
+                self._news.notify()
+                self._quiet.notify_all()
+
+    def _confirm(self, sent: Metadata, call: Any) -> None:
+        """Wait for the node to confirm the cluster name, and only then allow requests to be sent.
+
+        Without a confirmation, the queued calls time out, and the next health check reports why.
+        """
+        if is_confirmed(sent, call.initial_metadata()):
+            with self._lock:
+                self._may_send = True
+                self._news.notify()
+
+
+class Replies:
+    """The responses to one streaming call that shares a gRPC stream with other calls."""
+
+    def __init__(
+        self,
+        stream: _Stream,
+        call: PipelinedCall,
+        came: "SimpleQueue[Any]",
+    ) -> None:
+        self._stream, self._call, self._came = stream, call, came
+        self._until = call.deadline
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether more responses are buffered or expected."""
+        return self._stream.goes_on(self._call) or not self._came.empty()
+
+    def end_in(self, limit_s: float | None) -> None:
+        """Set a deadline for all further responses, `limit_s` seconds from now. None means no
+        deadline.
+        """
+        self._until = inf if limit_s is None else boot_time() + limit_s
+
+    def read(self) -> Any:
+        answer = self._wait(self._until)
+        if answer is None:
+            raise late(sent=self._stream.leave(self._call))
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    def _wait(self, until: float) -> Any:
+        """Return the next response, or None on timeout."""
+        while True:
+            left_s = until - boot_time()
+            try:
+                return self._came.get(timeout=max(0.0, min(left_s, WAKE_UP_S)))
+            except Empty:
+                if left_s <= WAKE_UP_S:
+                    return None
+
+    def cancel(self) -> None:
+        """Stop waiting for responses."""
+        self._stream.leave(self._call)
