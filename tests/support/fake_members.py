@@ -56,7 +56,7 @@ class MemberNode(FakeNode):
 
     def cut_off(self) -> None:
         """Let it keep the table as it is now, and reach no majority."""
-        self.old_table = self.cluster.table()
+        self.old_table, self.has_quorum = self.cluster.table(), False
 
 
 class FakeCluster:

@@ -38,6 +38,8 @@ class FakeNode(KVServiceServicer, LeaseServiceServicer, ClusterServiceServicer):
         self.store = store or FakeStore()
         self.script = defaultdict(list)
         self.calls = []
+        self.has_quorum = True
+        """What its status says."""
         self.released = threading.Event()
         leases, sessions, locks = _LeaseView(self), SessionView(self), LockView(self)
         self.streams = 0
@@ -201,7 +203,7 @@ class FakeNode(KVServiceServicer, LeaseServiceServicer, ClusterServiceServicer):
                 leader_endpoint=self.store.leader_endpoint,
                 commit_index=12,
                 applied_index=12,
-                quorum_reachable=True,
+                quorum_reachable=self.has_quorum,
                 version="0.1.0",
                 disk_id="0f",
                 peers=[cluster_pb2.PeerStatus(name="n9", connected=True, match_index=11)],
