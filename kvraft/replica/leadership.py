@@ -97,7 +97,7 @@ class Ticker:
 # The replicated member table stores each member's name and the ID of its data directory (disk ID).
 
 
-Submit = Callable[[Bootstrap | MemberDisk | Configure, Done], None]
+Submit = Callable[[Bootstrap | MemberDisk | Configure | Upgrade, Done], None]
 
 
 class MemberProposer:
