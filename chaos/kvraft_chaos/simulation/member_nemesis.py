@@ -1,0 +1,194 @@
+"""The simulated operator who adds and removes members and changes their addresses during faults.
+
+The operator acts at any time, sends requests to any node, and makes mistakes. The operator follows
+only two rules from the manual: at most one disk is lost at a time, and a node that changes its
+address knows the address of another member.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from kvraft.consensus.membership.addresses import Addresses
+from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.member_cluster import Cluster
+from kvraft_chaos.simulation.nemesis import Fault, Nemesis
+from kvraft_chaos.simulation.node import SimulatedNode
+from kvraft_chaos.simulation.world import World
+
+MACHINES: Final = 7
+
+
+class MemberNemesis(Nemesis):
+    """Injects the usual faults into the machines in use, and simulates the operator."""
+
+    def __init__(self, world: World, cluster: Cluster, seed: int) -> None:
+        super().__init__(world)
+        self._cluster = cluster
+        self._machines = dict(world.nodes)
+        """All machines, including non-members. A separate copy is needed because the final checks
+        remove the non-members from the simulated cluster.
+        """
+        self._chance = Chance(seed, "operator")
+        self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
+        self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
+        """Target cluster size. Up to this size the operator mostly adds members, and above it the
+        operator mostly removes members.
+        """
+        self._removed_at = float("-inf")
+
+    # -- faults
+    def schedule(self, plan: Sequence[Fault]) -> None:
+        """Schedule the faults, and start the simulated operator."""
+        super().schedule(plan)
+        self._operate()
+
+    def _begin(self, fault: Fault) -> None:
+        used = sorted(self._cluster.in_use)
+        others = [name for name in self._world.names if name not in used]
+        aimed = self._chance.sample(used, len(used)) + others
+        if (leader := self._world.leader()) and self._chance.happens(0.3):
+            aimed.sort(key=lambda name: name != leader)
+        names = iter(aimed)
+        nodes = tuple(next(names) if each in self._world.nodes else each for each in fault.nodes)
+        super()._begin(fault._replace(nodes=nodes))
+
+    def _node(self, fault: Fault) -> SimulatedNode:
+        return self._machines[fault.nodes[0]]
+
+    def _start(self, node: SimulatedNode) -> None:
+        if node.is_removed:
+            self._cluster.in_use.discard(node.name)
+        if node.name in self._cluster.in_use:
+            super()._start(node)
+
+    def _may_lose_a_disk(self) -> bool:
+        """Whether the simulator may destroy a node's disk now. This requires at least three voters,
+        all members healthy, and no member removal in progress.
+        """
+        nodes = [self._world[name] for name in self._cluster.members]
+        is_quiet = self._world.now > self._removed_at + 2 * DEADLINE
+        return (
+            is_quiet
+            and len(self._cluster.voters) >= 3
+            and self._cluster.is_recorded(self._cluster.members)
+            and all(each.process is not None and each.process.is_member() for each in nodes)
+            and all(each.voters == self._cluster.voters for each in nodes)
+        )
+
+    def _lose_disk(self, node: SimulatedNode) -> None:
+        super()._lose_disk(node)
+        self._point_to_a_member(node)
+
+    def _rejoin(self, node: SimulatedNode) -> None:
+        self._point_to_a_member(node)
+        super()._rejoin(node)
+
+    def _wipe_without_flag(self, fault: Fault) -> None:
+        """Erase the node's disk, and restart the node with `--rejoin`.
+
+        In other kinds of run, this fault omits `--rejoin`. That is not possible here, because nodes
+        are added with `--join`, which implies `--rejoin`.
+        """
+        self._wipe_and_rejoin(fault)
+
+    def _point_to_a_member(self, node: SimulatedNode) -> None:
+        """Set a node's `--join` option to a voter's address, unless its `--peers` option already
+        contains the current address of a voter.
+        """
+        others = sorted(self._cluster.voters - {node.name})
+        given = node.addresses.peers
+        if others and not any(given.get(it) == self._world[it].addresses.own for it in others):
+            member = self._world[self._chance.pick(others)]
+            node.addresses = replace(node.addresses, join=member.addresses.own)
+
+    # -- the operator
+    def _operate(self) -> None:
+        if self._is_over:
+            return
+        small = len(self._cluster.members) <= self._size
+        steps = [self._add] * (5 if small else 1) + [self._remove] * (2 if small else 5)
+        self._chance.pick([*steps, self._move, self._move_all_now_and_then])()
+        self._after(self._chance.waiting_time(self._pause_s), self._operate)
+
+    def _anybody(self) -> str:
+        leader = self._world.leader()
+        if leader is not None and self._chance.happens(0.5):
+            return leader
+        return self._chance.pick(self._cluster.members)
+
+    def _is_settled(self) -> bool:
+        """Return whether every voter has an intact disk and listens at the address that the Raft
+        log records for it.
+        """
+        cluster = self._cluster
+        is_whole = not any(self._world[name].disk_lost for name in cluster.voters)
+        return is_whole and cluster.is_recorded(cluster.voters)
+
+    def _add(self) -> None:
+        """Add one or two members, on machines that have an empty disk or old data. The new nodes
+        may start late or never.
+        """
+        cluster, chance = self._cluster, self._chance
+        free = [name for name in self._world.names if name not in cluster.members]
+        names = chance.sample(free, min(len(free), chance.pick((1, 1, 2))))
+        for name in names:
+            node = self._world[name]
+            if node.process is None or chance.happens(0.3):
+                cluster.join(name, chance.pick(sorted(cluster.voters)))
+                self._after(chance.pick((0.0, 0.0, 0.0, 1.0, 8.0)), partial(self._start, node))
+                node.refusal = None
+        if names:
+            cluster.add(self._anybody(), *names)
+
+    def _remove(self) -> None:
+        if self._is_settled():
+            self._removed_at = self._world.now
+            name = self._chance.pick((*self._cluster.members, self._anybody()))
+            self._cluster.remove(self._anybody(), name)
+
+    def _move(self) -> None:
+        """Restart a member at a new address, without reconfiguring the other nodes."""
+        node = self._world[self._chance.pick(self._cluster.members)]
+        if self._is_settled() and self._world.now > self._removed_at + 2 * DEADLINE:
+            self._relocate(node)
+            self._point_to_a_member(node)
+
+    def _move_all_now_and_then(self) -> None:
+        """Occasionally restart all members at new addresses, and update their `--peers` and
+        `--join` options to match.
+        """
+        world, chance = self._world, self._chance
+        leader = world.leader()
+        if leader is None or not self._is_settled() or chance.happens(0.6):
+            return
+        if leader not in self._cluster.members:
+            # Skip the move, because this leader was removed from the cluster while it was
+            # partitioned.
+            return
+        nodes = [world[name] for name in self._cluster.members]
+        for node in nodes:
+            self._relocate(node)
+        addresses = {node.name: node.addresses.own for node in nodes}
+        for node in nodes:
+            others = {name: at for name, at in addresses.items() if name != node.name}
+            given = others if node.peers or node.name == leader else {}
+            join = "" if node.name == leader else addresses[leader]
+            join = join or next(iter(others.values()), node.addresses.join)
+            node.addresses = Addresses(node.addresses.own, given, join=join)
+
+    def _relocate(self, node: SimulatedNode) -> None:
+        self._world.shared.count("moves")
+        self._crash(node, power=False)
+        node.addresses = replace(node.addresses, own=self._cluster.new_address(node.name))
+        self._after(self._chance.between(0.01, 1.0), partial(self._start, node))
+
+    def heal_everything(self) -> None:
+        """Remove all faults. Machines that are not in use stay off."""
+        for name in self._machines.keys() - self._cluster.in_use:
+            del self._world.nodes[name]
+        super().heal_everything()
+        self._world.nodes.clear()
+        self._world.nodes.update(self._machines)
