@@ -199,10 +199,23 @@ class Code(Enum):
     """A learner is not promoted, because the leader is not connected to it."""
     PROMOTION_NEEDS_MEMORY = "more memory: {detail}"
     """A learner is not promoted, because its memory limit is too low for the store's data."""
+    PROMOTION_NEEDS_DISK = "{needed_mib} MiB of free disk space: the node {detail}"
+    """A learner is not promoted, because its free disk space is too low or is not known yet."""
     PROMOTION_NEEDS_DATA = "the newest data"
     """A learner is not promoted, because it has not yet caught up with the leader."""
     PROMOTION_NEEDS_QUORUM = "other members: {detail}"
     """A learner is not promoted, because the enlarged cluster would lack an up-to-date majority."""
+    PROMOTION_NEEDS_VOTER = (
+        "the return or removal of {members}, without which the store would stop if the new voter "
+        "failed",
+        "start {members}, or run `kvraft member remove` for a voter that will not return",
+    )
+    """A learner is not promoted, because the quorum would depend on it while a voter is down."""
+    REPLACEMENT_NEEDS_VOTER = (
+        "{members}, because the healthy {old} is not removed while another voter is unreachable",
+        "start, replace or remove {members}, or repeat `kvraft member replace` with --force",
+    )
+    """The replacement of a healthy voter is paused, because another voter is unreachable."""
     PROMOTION_NEEDS_LEARNER = (
         "a second learner that has caught up, because two voters tolerate no failure"
     )

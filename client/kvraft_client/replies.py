@@ -233,6 +233,8 @@ def member_from(message: cluster_pb2.Member) -> Member:
         message.waits_for,
         message.disk_id,
         message.command_version or None,
+        message.reachable if message.HasField("reachable") else None,
+        message.replaces,
     )
 
 

@@ -11,13 +11,15 @@ from kvraft.api.calls import Calls, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
-from kvraft.api.members import peer_addresses, reconfigure
-from kvraft.api.requests import identified, page_limit
+from kvraft.api.members import peer_addresses, reachable, reconfigure
+from kvraft.api.requests import identified, page_limit, require_understood
 from kvraft.consensus.interface import Role
 from kvraft.core.commands import (
     EMPTY_SLOT,
+    Configure,
     GuardPrefix,
     Limit,
+    Member,
     Outcome,
     Reason,
     SetInvariant,
@@ -25,8 +27,15 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import CHANGEABLE, LIMITS_SINCE, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.members import with_learners, without
-from kvraft.core.results import GuardResult, InvariantResult, LimitsResult
+from kvraft.core.members import (
+    admitted,
+    removal_of,
+    replacement_by,
+    replacing,
+    with_learners,
+    without,
+)
+from kvraft.core.results import GuardResult, InvariantResult, LimitsResult, Refused
 from kvraft.core.validation import shown
 from kvraft.core.versions import known_version
 from kvraft.problems import Problem
@@ -203,11 +212,13 @@ class ClusterService:
         return self._members(self._node.machine)
 
     def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
-        node = self._node
-        endpoints, waits = node.endpoints(), node.status().learners_wait_for
+        endpoints, status = self._node.endpoints(), self._node.status()
+        listed, in_contact = admitted(machine.configuration), reachable(status)
         response = self._with_header(cluster_pb2.MembersResponse())
-        for peer in machine.configuration.peers:
-            member = machine.members[peer.name]
+        for peer in listed.peers:
+            member = machine.members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
+            replacement = replacement_by(listed, peer.name)
+            waits = peer.is_learner or replacement is not None
             response.members.add(
                 name=peer.name,
                 disk_id=hex_id(member.disk_id) if member.disk_id != EMPTY_SLOT else "",
@@ -215,7 +226,9 @@ class ClusterService:
                 command_version=known_version(member.command_version),
                 peer_address=peer.address,
                 is_learner=peer.is_learner,
-                waits_for=str(waits.get(peer.name) or "") if peer.is_learner else "",
+                waits_for=status.learners_wait_for.get(peer.name, "") if waits else "",
+                reachable=peer.name in in_contact,
+                replaces="" if replacement is None else replacement.old,
             )
         return response
 
@@ -230,9 +243,27 @@ class ClusterService:
     async def RemoveMember(
         self, request: cluster_pb2.RemoveMemberRequest, context: RequestContext
     ) -> cluster_pb2.RemoveMemberResponse:
-        change = partial(without, name=request.name, allow_single=request.allow_single)
+        def change(present: Configure) -> Configure | Refused:
+            is_member = any(peer.name == request.name for peer in present.peers)
+            if request.allow_removed and not is_member and removal_of(present, request.name):
+                return present
+            return without(
+                present, request.name, allow_single=request.allow_single, force=request.force
+            )
+
         await reconfigure(self.calls, change, context)
         return self._with_header(cluster_pb2.RemoveMemberResponse())
+
+    async def ReplaceMember(
+        self, request: cluster_pb2.ReplaceMemberRequest, context: RequestContext
+    ) -> cluster_pb2.ReplaceMemberResponse:
+        """Record a replacement, which the leader then finishes."""
+        require_understood(request.must_understand)
+        old, name = request.old_name, request.name
+        address = peer_addresses({name: request.peer_address}, self._node.endpoints())[name]
+        change = partial(replacing, old=old, name=name, address=address, force=request.force)
+        await reconfigure(self.calls, change, context)
+        return self._with_header(cluster_pb2.ReplaceMemberResponse())
 
     async def TransferLeadership(
         self, request: cluster_pb2.TransferLeadershipRequest, context: RequestContext

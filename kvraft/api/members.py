@@ -1,4 +1,4 @@
-"""Adding and removing members. Any node accepts these calls, not only the leader."""
+"""Adding, removing and replacing members. Any node accepts these calls, not only the leader."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -10,8 +10,10 @@ from kvraft.api.errors import invalid, refused_error
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.commands import Configure, Reason
+from kvraft.core.members import admitted
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
+from kvraft.replica.interface import NodeStatus
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import kv_pb2
 
@@ -22,6 +24,19 @@ TRANSIENT: Final = frozenset(
     {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
 )
 """Errors that usually clear quickly: a concurrent change, a leader change, a lagging member."""
+SILENT_MS: Final = 3_000
+"""A connected member is listed as unreachable if it has been silent for this long."""
+
+
+def reachable(status: NodeStatus) -> set[str]:
+    """Return the names of this node and of the members with which it is in contact."""
+    found = {status.consensus.name}
+    for peer in status.consensus.peers:
+        heard = status.heard.get(peer.name)
+        ages_ms = (peer.contact_age_ms, None if heard is None else heard.age_ms)
+        if peer.connected and min((it for it in ages_ms if it is not None), default=0) <= SILENT_MS:
+            found.add(peer.name)
+    return found
 
 
 def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> dict[str, str]:
@@ -61,7 +76,7 @@ async def reconfigure(
         gateway.now() + RETRY_FOR_S, context.deadline(calls.limits) - 2 * RETRY_INTERVAL_S
     )
     while True:
-        before = await gateway.view(context, lambda machine: machine.configuration)
+        before = await gateway.view(context, lambda machine: admitted(machine.configuration))
         wanted = change(before)
         if isinstance(wanted, Refused):
             raise refused_error(wanted)

@@ -461,6 +461,25 @@ class Peer:
 
 
 @value
+class Replacement:
+    """An unfinished replacement of the member `old` by the member `new`, which is at `address`."""
+
+    old: str
+    new: str
+    address: str
+    is_forced: bool = False
+    """Whether a healthy `old` is removed even while another voter is unreachable."""
+
+
+@value
+class Removal:
+    """A former member, remembered so that a repeated request is told apart from a typing error."""
+
+    name: str
+    replaced_by: str = ""
+
+
+@value
 class Configure:
     """Replace the member list. Always succeeds, because Raft uses a new list before it commits."""
 
@@ -468,6 +487,19 @@ class Configure:
     """Version of the member list: 0 for the initial list, and increased by one per change."""
     peers: tuple[Peer, ...]
     """The members, sorted by name."""
+    replacements: tuple[Replacement, ...] = ()
+    """The replacements that the leader has yet to finish. Needs cluster version 5."""
+    removals: tuple[Removal, ...] = ()
+    """The most recently removed members, oldest first. Needs cluster version 5."""
+    is_forced: bool = False
+    """Whether the leader may remove a healthy voter while another voter is unreachable. The flag is
+    part of a request to the leader, and is never written to the log.
+    """
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether this command needs the encoding that was added in cluster version 5."""
+        return bool(self.replacements or self.removals or self.is_forced)
 
 
 @value
@@ -597,10 +629,21 @@ _FENCE = layout(Fence, lock=BYTES_16, token=INT64)
 FENCES = many(U8, _FENCE)
 NAMES = many(U16, BYTES_16)
 MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
-CONFIGURATION = layout(
+_PEERS = many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8))
+CONFIGURATION: Form[Configure] = Form(
+    lambda it: INT64.encode(it.generation) + _PEERS.encode(it.peers),
+    lambda reader: Configure(INT64.read(reader), _PEERS.read(reader)),
+    Configure,
+)
+EXTENDED_CONFIGURATION = layout(
     Configure,
     generation=INT64,
-    peers=many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8)),
+    peers=_PEERS,
+    replacements=many(
+        U8, layout(Replacement, is_forced=FLAG, old=TEXT_8, new=TEXT_8, address=TEXT_8)
+    ),
+    removals=many(U8, layout(Removal, name=TEXT_8, replaced_by=TEXT_8)),
+    is_forced=FLAG,
 )
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
 """Codec for the limits that kvraft 0.1 had. Snapshots store limits added later separately."""
@@ -686,7 +729,8 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
     29: CONFIGURATION,
 }
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
+_EXTENDED_CONFIGURE = 30
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5}
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 
@@ -759,6 +803,13 @@ def _read_request(reader: Reader) -> Request:
 # future use. A node exits on an unknown version or flag, rather than misread the command.
 
 
+def _read_extended(reader: Reader) -> Configure:
+    command = EXTENDED_CONFIGURATION.read(reader)
+    if not command.is_extended:
+        raise CodecError(f"{reader.subject}: a plain member list has the extended encoding")
+    return command
+
+
 _FRAME = Struct("<BBBI")
 _ENCODERS = {
     form.kind: (kind, form.encode)
@@ -768,7 +819,7 @@ _ENCODERS = {
 _READERS = {
     kind: (_LAYOUTS[kind].read, re.sub("(?<!^)(?=[A-Z])", "_", of.__name__).lower())
     for of, (kind, _) in _ENCODERS.items()
-} | {_REQUEST: (_read_request, "request")}
+} | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
 """The decoder of each command type, and the command's name for error messages."""
 
 
@@ -781,6 +832,8 @@ def version_of(command: Command | Operation) -> int:
         return version_of(command.mutation)
     if isinstance(command, SetLimits):
         return max([_SINCE[26], *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
+    if isinstance(command, Configure) and (command.replacements or command.removals):
+        return _SINCE[_EXTENDED_CONFIGURE]
     inner = (*command.then, *command.orelse) if isinstance(command, Txn) else ()
     return max((_SINCE.get(_TYPES[command.__class__], FIRST_VERSION), *map(version_of, inner)))
 
@@ -799,6 +852,8 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             kind, head, body = _REQUEST, _MAYBE_IDENTITY.encode(identity), asked
             if identity is not None and command.digest is None:
                 command = Request(mutation, condition, identity, fences, _hash(asked).digest())
+        elif isinstance(command, Configure) and command.is_extended:
+            kind, head, body = _EXTENDED_CONFIGURE, b"", EXTENDED_CONFIGURATION.encode(command)
         else:
             assert command.__class__ in _ENCODERS, f"{command!r} is not a command"
             kind, encode = _ENCODERS[command.__class__]

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kvraft.core.commands import (
     CONFIGURATION,
+    EXTENDED_CONFIGURATION,
     GUARD,
     INVARIANT,
     LIMITS,
@@ -77,6 +78,8 @@ CLUSTER_WITH_NAME = 3
 """Format version of the snapshot's CLUSTER section if it includes a cluster name."""
 MEMBERS_WITH_CONFIGURATION = 2
 """Format version of the MEMBERS section when it includes peer addresses and learners."""
+MEMBERS_WITH_REPLACEMENTS = 3
+"""Format version of the MEMBERS section when it also includes replacements and removed members."""
 LIMITS_WITH_STATE = 4
 """Format version of the snapshot's LIMITS section if it includes the storage quota."""
 
@@ -128,6 +131,9 @@ def _members(members: Mapping[str, Member], configuration: Configure | None) -> 
     )
     if configuration is None:
         return section(Section.MEMBERS, head)
+    if configuration.is_extended:
+        head += EXTENDED_CONFIGURATION.encode(configuration)
+        return section(Section.MEMBERS, head, MEMBERS_WITH_REPLACEMENTS)
     head += CONFIGURATION.encode(configuration)
     return section(Section.MEMBERS, head, MEMBERS_WITH_CONFIGURATION)
 

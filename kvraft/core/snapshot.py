@@ -6,6 +6,7 @@ from struct import Struct
 
 from kvraft.core.commands import (
     CONFIGURATION,
+    EXTENDED_CONFIGURATION,
     GUARD,
     INVARIANT,
     LIMITS,
@@ -31,6 +32,7 @@ from kvraft.core.frozen import (
     LIMITS_WITH_STATE,
     MAGIC,
     MEMBERS_WITH_CONFIGURATION,
+    MEMBERS_WITH_REPLACEMENTS,
     SECTION_HEADER,
     SESSION,
     SESSION_OUTCOME,
@@ -341,7 +343,7 @@ __all__ = ["FrozenState", "Section", "StateLoader", "restored", "revision_of", "
 
 _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
-    Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION,),
+    Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION, MEMBERS_WITH_REPLACEMENTS),
     Section.LIMITS: (LIMITS_WITH_STATE,),
 }
 _HEAD_BYTES = 1 << 17
@@ -630,7 +632,11 @@ def _cluster(head: Reader) -> tuple[int, int, str]:
 
 def _members(head: Reader) -> tuple[dict[str, Member], Configure | None]:
     members = [MEMBER.read(head) for _ in range(head.number(U8))]
-    configuration = None if head.offset == head.end else CONFIGURATION.read(head)
+    start = head.offset
+    configuration = None if start == head.end else CONFIGURATION.read(head)
+    if head.offset != head.end:  # the extended encoding begins like the plain one
+        head.offset = start
+        configuration = EXTENDED_CONFIGURATION.read(head)
     head.finish()
     names = [member.name for member in members]
     if names != sorted(set(names)):

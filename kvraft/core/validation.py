@@ -876,8 +876,9 @@ def _configuration(command: Configure) -> Refused | None:
     if names != sorted(set(names)) or all(peer.is_learner for peer in command.peers):
         return invalid(f"members must be sorted and distinct, and at least one must vote: {names}")
     texts = [*names, *(peer.address for peer in command.peers if peer.address)]
+    texts += [text for it in command.replacements for text in (it.old, it.new, it.address)]
     return (
-        not_within("members", len(names), MEMBERS_MAX)
+        not_within("members", len({*names, *(it.new for it in command.replacements)}), MEMBERS_MAX)
         or below(1, "generation", command.generation)
         or next(filter(None, (below(0, "since", peer.since) for peer in command.peers)), None)
         or next(filter(None, map(_name, texts)), None)

@@ -41,3 +41,8 @@ def keeps_numbers(version: int) -> bool:
     Version 2 reformats them as Python does: 0.10 becomes 0.1, and only 17 digits are kept.
     """
     return version >= 3
+
+
+def records_replacements(version: int) -> bool:
+    """Return whether the configuration holds unfinished replacements and removed members."""
+    return version >= 5

@@ -3,14 +3,16 @@
 import struct
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import replace
 from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
 from kvraft.consensus.interface import Consensus
-from kvraft.core.commands import Command, Outcome, Reason, decode_command, encode_command
+from kvraft.core.commands import Command, Configure, Outcome, Reason, decode_command, encode_command
 from kvraft.core.layouts import CodecError, value
 from kvraft.core.results import decode_result, encode_result
+from kvraft.core.versions import records_replacements
 from kvraft.problems import Problem
 from kvraft.replica.batcher import late_proposed
 from kvraft.replica.limits import ReplicaLimits
@@ -32,6 +34,7 @@ class _Kind(IntEnum):
     HASH = 4
     ROOM = 5
     REPORT = 6  # added in cluster version 4
+    EXTENDED_REPORT = 7  # sent only to peers that support version 5
 
 
 _HEAD = struct.Struct("<BB")
@@ -40,6 +43,7 @@ _ANSWER_HEAD = struct.Struct("<BBQqQ")
 _DENIED_HEAD = struct.Struct("<BBQiHHH")
 _HASH_HEAD = struct.Struct("<BBQQqB")
 _REPORT_HEAD = struct.Struct("<BBQQBH")
+_EXTENSION_HEAD = struct.Struct("<BBqH")
 _DIGEST_BYTES = (0, 32)
 
 
@@ -87,6 +91,10 @@ class Report:
     reaches_majority: bool = False
     problems: tuple[Problem, ...] = ()
     """The sender's warnings, as `kvraft status` shows them."""
+    free_disk_bytes: int | None = None
+    """The free space on the sender's disk; None if unknown. Release 0.3 does not send it."""
+    waits: tuple[tuple[str, str], ...] = ()
+    """From the leader, each member that waits for a promotion or a replacement, with the reason."""
 
 
 PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
@@ -107,11 +115,18 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
         case HasRoom():
             return _HEAD.pack(_Kind.ROOM, VERSION)
         case Report():
-            texts = b"\0".join(
-                (each if with_codes else str(each)).encode() for each in message.problems
-            )
-            limits = (message.memory_limit, message.state_limit, message.reaches_majority)
-            return _REPORT_HEAD.pack(_Kind.REPORT, VERSION, *limits, len(texts)) + texts
+            return _encode_report(message, with_codes=with_codes)
+
+
+def _encode_report(report: Report, *, with_codes: bool) -> bytes:
+    texts = b"\0".join((each if with_codes else str(each)).encode() for each in report.problems)
+    limits = (report.memory_limit, report.state_limit, report.reaches_majority)
+    plain = _REPORT_HEAD.pack(_Kind.REPORT, VERSION, *limits, len(texts)) + texts
+    if report.free_disk_bytes is None and not report.waits:
+        return plain
+    free = -1 if report.free_disk_bytes is None else report.free_disk_bytes
+    waits = "\0".join(text for pair in report.waits for text in pair).encode()
+    return _EXTENSION_HEAD.pack(_Kind.EXTENDED_REPORT, VERSION, free, len(waits)) + waits + plain
 
 
 def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
@@ -164,8 +179,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:
             return HashReport(nonce, index, revision, digest.hex())
         case _Kind.ROOM:
             return HasRoom()
-        case _Kind.REPORT:
-            return _decode_report(data)
+        case _Kind.REPORT | _Kind.EXTENDED_REPORT:
+            return _decode_report(data) if kind == _Kind.REPORT else _decode_extended_report(data)
         case _:
             raise CodecError(f"unknown peer message type {kind}")
 
@@ -177,6 +192,15 @@ def _decode_report(data: bytes) -> Report:
         raise CodecError(f"malformed peer status report: expected {size} bytes, got {len(texts)}")
     problems = tuple(map(Problem.decode, texts.decode().split("\0"))) if texts else ()
     return Report(memory_limit, state_limit, bool(reaches_majority), problems)
+
+
+def _decode_extended_report(data: bytes) -> Report:
+    _, _, free, size = _EXTENSION_HEAD.unpack_from(data)
+    end = _EXTENSION_HEAD.size + size
+    texts = data[_EXTENSION_HEAD.size : end].decode().split("\0") if size else []
+    waits = tuple(zip(texts[::2], texts[1::2], strict=True))
+    free_bytes = None if free < 0 else free
+    return replace(_decode_report(data[end:]), free_disk_bytes=free_bytes, waits=waits)
 
 
 def _decode_denied(data: bytes) -> ForwardReply:
@@ -290,6 +314,8 @@ class Forwarder:
             text = f"too many forwarded requests are waiting for the leader ({len(self._sent)})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100))
             return
+        if isinstance(command, Configure) and not self._reads_force(leader):
+            command = replace(command, is_forced=False)
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
@@ -301,6 +327,11 @@ class Forwarder:
         self.forwarded += 1
         sent = self._sent[self._next_id] = _Sent(self._next_id, leader, deadline, done)
         self.deadlines.add(sent)
+
+    def _reads_force(self, leader: str) -> bool:
+        """Return whether the leader can decode a forced removal. Release 0.3 needs no force."""
+        hello = self._consensus.known_peers().get(leader)
+        return hello is not None and records_replacements(hello.command_version)
 
     def on_reply(self, peer: str, reply: ForwardReply) -> None:
         """Pass the leader's response to the caller, unless it is late or from the wrong peer."""

@@ -39,8 +39,8 @@ class NodeStatus:
     """The cluster's limit on the total size of keys and values."""
     heard: Mapping[str, PeerReport] = field(default_factory=dict)
     """The latest status report (limits and warnings) received from each peer."""
-    learners_wait_for: Mapping[str, Problem | None] = field(default_factory=dict)
-    """Why each learner has not been promoted yet. Only the leader fills this field."""
+    learners_wait_for: Mapping[str, str] = field(default_factory=dict)
+    """Why each promotion or replacement has to wait, according to the leader."""
 
 
 @dataclass(frozen=True, slots=True)

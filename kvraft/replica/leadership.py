@@ -230,14 +230,18 @@ class LeadershipTransfer:
 
         A peer without enough disk space would immediately transfer leadership again.
         """
-        roomy, status = self._have_space | self._had_space, self._consensus.status()
-        peers = [each for each in status.peers if each.name in roomy and not each.is_learner]
+        status = self._consensus.status()
+        peers = [each for each in status.peers if self.has_room(each.name) and not each.is_learner]
         best = max(peers, key=lambda peer: (peer.connected, peer.match_index), default=None)
         return best.name if best is not None and best.connected else None
 
     def on_room(self, peer: str) -> None:
         """Record that a peer has enough disk space to lead."""
         self._have_space.add(peer)
+
+    def has_room(self, peer: str) -> bool:
+        """Return whether a peer has recently reported enough disk space to lead."""
+        return peer in self._have_space | self._had_space
 
     def watch_disk(self, free_bytes: int) -> str | None:
         """Transfer leadership if the leader's disk is nearly full, and return the chosen successor.

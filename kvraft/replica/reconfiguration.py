@@ -1,33 +1,33 @@
 """Membership changes on the leader: one voter at a time, learners first (Raft thesis, ch. 4).
 
-Operators add learners and remove members. The leader promotes learners and records addresses
-automatically. A configuration takes effect as soon as it is in a log, so all safety checks run
-before it is proposed.
+Operators add learners, remove members and record replacements. The leader promotes learners,
+finishes replacements and records addresses automatically. A configuration takes effect as soon as
+it is in a log, so all safety checks run before it is proposed.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from kvraft.consensus.interface import Consensus, ConsensusStatus
+from kvraft.core import members
 from kvraft.core.commands import EMPTY_SLOT, Configure, Outcome, Reason, version_of
 from kvraft.core.machine import StateMachine
-from kvraft.core.members import successor, voters
+from kvraft.core.members import voters
+from kvraft.core.versions import records_replacements
 from kvraft.problems import Code, Problem
+from kvraft.replica import member_checks as checks
+from kvraft.replica.follower_health import POLL_S, FollowerHealth, Health
 from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.learners import Learners
+from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
 from kvraft.replica.upgrades import Upgrades
 
-POLL_S: Final = 0.1
-"""Interval between the leader's checks of the members."""
-NEAR_POLLS: Final = 3
-"""A member is up to date if it has all entries that were committed this many polls ago."""
-CONTACT_MS: Final = 300
-"""To count as up to date, a member must have acknowledged a heartbeat sent within this time."""
 STEADY_S: Final = 1.0
 """A learner is promoted once it has been up to date for this long."""
+HAND_OVER_S: Final = 3.0
+"""Interval between the attempts of a replaced leader to transfer leadership, which delay writes."""
 RETRY_MS: Final = 50
 BUSY: Final = Denied(
     Reason.OVERLOAD,
@@ -35,7 +35,6 @@ BUSY: Final = Denied(
     "another membership change is in progress",
     retry_after_ms=RETRY_MS,
 )
-NOT_THERE: Final = "start it with --join, or see its log"
 
 
 class Reconfiguration:
@@ -48,21 +47,24 @@ class Reconfiguration:
         membership: MemberProposer,
         upgrades: Upgrades,
         handover: LeadershipTransfer,
-        too_small: Callable[[str], str | None],
+        learners: Learners,
+        contact_max_ms: int,
         event: Callable[[str], None],
     ) -> None:
-        """`too_small` takes a member's name, and returns an error if it has too little memory."""
+        """`contact_max_ms` is the longest delay with which a member can sustain a quorum."""
         self._consensus = consensus
         self._membership = membership
         self._upgrades = upgrades
         self._handover = handover
-        self._too_small = too_small
+        self._learners = learners
         self._event = event
-        self._commits = deque([consensus.status().commit_index] * NEAR_POLLS, maxlen=NEAR_POLLS)
-        """The leader's commit index at each of the last few polls, oldest first."""
-        self._steady_at: dict[str, float] = {}
+        self._health = FollowerHealth(consensus.status().commit_index, contact_max_ms)
+        self._current_since: dict[str, float] = {}
+        self._hand_over_at = 0.0
         self.waits: Mapping[str, Problem | None] = {}
-        """Why each learner has not been promoted yet; None if the learner is ready."""
+        """Why each learner is not promoted yet, and why each new voter has not replaced its old
+        member yet. The value is None if the next step can be taken.
+        """
         self.poll_at = 0.0
 
     # -- changes requested by operators
@@ -70,9 +72,16 @@ class Reconfiguration:
         self, machine: StateMachine, wanted: Configure, deadline: float, done: Done
     ) -> None:
         """Propose a configuration that an operator has requested, or reject it."""
-        status = self._consensus.status()
-        is_next = wanted.generation == machine.configuration.generation + 1
-        denied = self._unsafe(machine, wanted, status) if is_next and self._may_change() else BUSY
+        status, present = self._consensus.status(), machine.configuration
+        is_next = wanted.generation == present.generation + 1
+        is_free = self._may_change() and members.admitted(present) == present
+        denied = self._unsafe(machine, wanted, status) if is_next and is_free else BUSY
+
+        def handed(denied: Denied | None) -> None:
+            text = f"{status.name} is the leader, and must transfer leadership before it is removed"
+            text += "" if denied is None else f": {denied.message}"
+            done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS))
+
         if denied is not None:
             done(denied)
         elif machine.version < version_of(wanted):
@@ -81,7 +90,7 @@ class Reconfiguration:
         elif status.name in voters(wanted):
             self._propose(machine, wanted, done)
         else:
-            self._hand_over(status, wanted, deadline, done)
+            self._hand_over(status, wanted, deadline, handed)
 
     def _may_change(self) -> bool:
         """Return whether no change of the membership or of a member's disk ID is in progress."""
@@ -91,101 +100,97 @@ class Reconfiguration:
     def _unsafe(
         self, machine: StateMachine, wanted: Configure, status: ConsensusStatus
     ) -> Denied | None:
-        before, after = voters(machine.configuration), voters(wanted)
+        present, health = machine.configuration, self._health.of(status)
+        before, after = voters(present), voters(wanted)
         if len(before ^ after) > 1:
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change only one voter at a time")
         if not status.peers and not self._consensus.addresses()[status.name]:
             text = f"no other node can reach {status.name}"
             advice = "first restart that node with --peer-listen set to an address of its machine"
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
-        lacking = None if before == after else self._lacking(after, status)
-        if lacking is not None:
+        if before != after and (lacking := checks.lacking(after, health)):
             return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)
+        replaced = members.leaving(wanted).keys() - members.leaving(present).keys()
+        for name in () if wanted.is_forced else sorted(before - after | replaced):
+            if down := checks.down_beside(present, name, health):
+                text = f"cannot remove {name}, which is healthy, while {down} cannot be reached"
+                advice = f"start, replace or remove {down} first, or confirm with --force"
+                return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice)
         return None
 
-    def _lacking(self, names: set[str], status: ConsensusStatus) -> str | None:
-        behind = sorted(names - self._up_to_date(status))
-        if 2 * len(behind) < len(names):
-            return None
-        return (
-            f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, "
-            f"because these members are unreachable or lagging: {', '.join(behind)}"
-        )
-
-    def _up_to_date(self, status: ConsensusStatus) -> set[str]:
-        return {status.name} | {
-            peer.name
-            for peer in status.peers
-            if peer.connected
-            and peer.match_index >= self._commits[0]
-            and peer.contact_age_ms is not None
-            and peer.contact_age_ms <= CONTACT_MS
-        }
-
     def _hand_over(
-        self, status: ConsensusStatus, wanted: Configure, deadline: float, done: Done
+        self, status: ConsensusStatus, wanted: Configure, deadline: float, done: BarrierDone
     ) -> None:
-        """Transfer leadership before the leader is removed, and tell the client to retry."""
-
-        def handed(denied: Denied | None) -> None:
-            text = f"{status.name} is the leader, and must transfer leadership before it is removed"
-            text += "" if denied is None else f": {denied.message}"
-            done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS))
-
-        able = voters(wanted) & self._up_to_date(status)
+        """Transfer leadership to a voter of `wanted`, because this leader is to be removed."""
+        able = voters(wanted) & self._health.of(status).current
+        ages = [(peer.contact_age_ms or 0, peer.name) for peer in status.peers if peer.name in able]
         roomy = self._handover.successor()
-        self._handover.start(roomy if roomy in able else min(able), deadline, handed)
+        is_prompt = any(name == roomy and age <= min(ages)[0] + 100 for age, name in ages)
+        self._handover.start(roomy if is_prompt else min(ages)[1], deadline, done)
 
     # -- automatic changes
     def step(self, machine: StateMachine, now: float) -> None:
-        """Promote a learner that is ready, or record changed peer addresses."""
+        """Take the next step of a replacement, promote a learner, or record changed addresses."""
         self.poll_at = now + POLL_S
         present, status = machine.configuration, self._consensus.status()
-        self._commits.append(status.commit_index)
-        self.waits = self._waiting(machine, status, now) if status.learners else {}
+        self._health.poll(status, now)
+        health = self._health.of(status)
+        self.waits = self._waiting(machine, health, now)
         if not self._may_change() or machine.version < version_of(present):
             return
-        ready = next((name for name, why in self.waits.items() if not why), None)
-        peers = [replace(p, is_learner=False) if p.name == ready else p for p in present.peers]
-        wanted = self._with_addresses(successor(present, peers))
-        if wanted.peers != present.peers:
+        wanted = self._next(present, health)
+        if status.name not in voters(wanted):
+            if now >= self._hand_over_at:
+                self._hand_over_at = now + HAND_OVER_S
+                self._hand_over(status, wanted, self._hand_over_at, lambda _: None)
+        elif self._with_addresses(wanted).peers != present.peers:
             self._propose(machine, wanted, lambda _: None)
 
+    def _next(self, present: Configure, health: Health) -> Configure:
+        """Return the next configuration. Removals come first, because they shrink the quorum."""
+        if (admitted := members.admitted(present)) != present:
+            return admitted
+        ready = [name for name, why in self.waits.items() if not why]
+        for old, each in members.leaving(present).items():
+            is_due = each.new in voters(present) or checks.goes_first(present, each.new, health)
+            if each.new in ready and is_due:
+                return members.dropped(present, old)
+        if ready:
+            return members.promoted(present, ready[0])
+        return members.successor(present, present.peers)
+
     def _waiting(
-        self, machine: StateMachine, status: ConsensusStatus, now: float
+        self, machine: StateMachine, health: Health, now: float
     ) -> dict[str, Problem | None]:
-        names = voters(machine.configuration)
+        present = machine.configuration
+        names = voters(present)
         learners = sorted(machine.members.keys() - names)
-        current = self._up_to_date(status).intersection(learners)
-        self._steady_at = {name: self._steady_at.get(name, now + STEADY_S) for name in current}
-        waits = {name: self._obstacle(machine, name, status, now) for name in learners}
-        ready = [name for name in learners if not waits[name]]
-        if len(names) == len(ready) == 1:
-            waits[ready[0]] = Code.PROMOTION_NEEDS_LEARNER.of()
+        current = health.current.intersection(learners)
+        self._current_since = {name: self._current_since.get(name, now) for name in current}
+        waits = {name: self._obstacle(machine, name, now) for name in learners}
+        ready = {name for name in learners if not waits[name]}
+        waits |= {name: checks.before_promotion(present, name, ready, health) for name in ready}
+        for old, each in members.leaving(present).items():
+            if each.new in names:
+                waits[each.new] = checks.before_retirement(present, old, health)
         return waits
 
-    def _obstacle(
-        self, machine: StateMachine, name: str, status: ConsensusStatus, now: float
-    ) -> Problem | None:
-        if not any(peer.name == name and peer.connected for peer in status.peers):
-            address = self._consensus.addresses().get(name)
-            refusal = next(
-                (it for it in status.problems if it.fields.get("refused_by") == name), None
-            )
-            return Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=refusal or NOT_THERE)
-        if shortage := self._too_small(name):
-            return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
-        if machine.members[name].disk_id == EMPTY_SLOT or now < self._steady_at.get(name, now + 1):
+    def _obstacle(self, machine: StateMachine, name: str, now: float) -> Problem | None:
+        """Return why a learner's own node is not ready to vote, or None."""
+        since = self._current_since.get(name, now)
+        if unfit := self._learners.unfit(name):
+            return unfit
+        if machine.members[name].disk_id == EMPTY_SLOT or now < since + STEADY_S:
             return Code.PROMOTION_NEEDS_DATA.of()
-        lacking = self._lacking({name, *voters(machine.configuration)}, status)
-        return None if lacking is None else Code.PROMOTION_NEEDS_QUORUM.of(detail=lacking)
+        return self._learners.unconfirmed(name, since)
 
-    def problems(self) -> Iterable[Problem]:
-        """Return a warning for each learner that cannot be promoted yet."""
+    def problems(self, present: Configure) -> Iterable[Problem]:
+        """Return a warning for each promotion and each replacement that has to wait."""
+        roles = {it.name: "a learner" if it.is_learner else "a voter" for it in present.peers}
         return [
-            why.after(f"{name} is a learner, and waits for ", peer=name)
+            why.after(f"{name} is {roles[name]}, and waits for ", peer=name)
             for name, why in self.waits.items()
-            if why
+            if why and name in roles
         ]
 
     # -- proposing
@@ -199,7 +204,9 @@ class Reconfiguration:
             peer if peer.name in machine.members else replace(peer, since=machine.index)
             for peer in self._with_addresses(wanted).peers
         )
-        wanted, before = replace(wanted, peers=peers), machine.configuration
+        wanted, before = replace(wanted, peers=peers, is_forced=False), machine.configuration
+        if records_replacements(machine.version):
+            wanted = members.with_history(before, wanted)
 
         def answered(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Answer) and before.generation:
@@ -210,7 +217,8 @@ class Reconfiguration:
 
 
 def _described(configuration: Configure) -> str:
-    return ", ".join(
+    listed = ", ".join(
         f"{peer.name}={peer.address}".rstrip("=") + (" (learner)" if peer.is_learner else "")
         for peer in configuration.peers
     )
+    return listed + "".join(f"; {it.new} replaces {it.old}" for it in configuration.replacements)

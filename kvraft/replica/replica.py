@@ -59,6 +59,7 @@ from kvraft.replica.growth import growth_warnings, unsafe_growth
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
 from kvraft.replica.leader_state import LeaderState
 from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
+from kvraft.replica.learners import Learners, not_about
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import (
@@ -268,6 +269,14 @@ class Replica:
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
         upgrades = Upgrades(consensus, limits, submit=submit, membership=members, event=event)
+        learners = Learners(
+            consensus,
+            self.reports,
+            self.handover,
+            free_disk_bytes=limits.free_disk_bytes,
+            too_small=self._too_small,
+            host_problems=self._host_problems,
+        )
         # Make this term's first entry unique. A bootstrap entry already has a random cluster ID.
         if self.machine.cluster_id:
             self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
@@ -282,7 +291,8 @@ class Replica:
                 membership=members,
                 upgrades=upgrades,
                 handover=self.handover,
-                too_small=self._too_small,
+                learners=learners,
+                contact_max_ms=2 * self._election_ms,
                 event=event,
             ),
         )
@@ -396,9 +406,16 @@ class Replica:
             problems=self.problems(),
             state_limit_bytes=self.admission.state_limit,
             heard=self.reports.heard(self.now()),
-            learners_wait_for=self._leading.reconfiguration.waits if self._leading else {},
+            learners_wait_for=self._waits(),
             counters={**consensus.counters, **self._environment.counters(), **self.counters()},
         )
+
+    def _waits(self) -> dict[str, str]:
+        if self._leading:
+            waits = self._leading.reconfiguration.waits
+            return {name: str(why) for name, why in waits.items() if why}
+        report = self.reports.received_since(self.leader or "", -inf)
+        return {} if report is None else dict(report.waits)
 
     def problems(self) -> tuple[Problem, ...]:
         """Return the node's warnings for operators."""
@@ -406,18 +423,26 @@ class Replica:
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
         )
-        learners = self._leading.reconfiguration.problems() if self._leading else ()
+        listed, status = self.machine.configuration, self.consensus.status()
+        learners = self._leading.reconfiguration.problems(listed) if self._leading else ()
         of_leader = (*self._throttle.problems(), *learners)
-        status = self.consensus.status()
         of_host = (*self._host_problems(), *growth_warnings(status))
-        return (*status.problems, *of_leader, *short, *of_host)
+        found = (*status.problems, *of_leader, *short, *of_host)
+        return tuple(not_about(status.learners if self.leader else (), found))
 
     # -- called by the driver
 
     def tell_peers(self, memory_limit: int) -> None:
         """Send this node's limits and warnings to its peers, and update the cluster's limits."""
         state_limit = self._request_limits.state_bytes
-        report = Report(memory_limit, state_limit, self.quorum_reachable(), self.problems())
+        report = Report(
+            memory_limit,
+            state_limit,
+            self.quorum_reachable(),
+            self.problems(),
+            self.admission.free_disk_bytes,
+            tuple(self._waits().items()) if self._leading else (),
+        )
         self.reports.tell(report, self.now())
         self._update_limits()
         if report.reaches_majority:
@@ -604,6 +629,7 @@ class Replica:
 
     def on_peer_lost(self, peer: str) -> None:
         self._forwarder.on_peer_lost(peer)
+        self.reports.on_peer_lost(peer)
 
     # -- admission: a command rejected here was never proposed, so it is NOT_APPLIED
 

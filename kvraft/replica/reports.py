@@ -1,6 +1,7 @@
 """Status reports with a member's limits and warnings, which members exchange every second."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from kvraft.consensus.interface import Consensus, Hello
@@ -9,6 +10,10 @@ from kvraft.replica.forwarding import Report, encode
 
 SINCE_VERSION = 4
 """The first cluster version in which nodes exchange status reports."""
+DISK_SINCE_VERSION = 5
+"""The first version whose nodes report their free disk space, and why members wait."""
+WAIT_CHARACTERS = 400
+"""Maximum length of the reason why one member waits."""
 TEXT_BYTES = 4_096
 """Maximum total size of the warnings in a report."""
 
@@ -27,11 +32,14 @@ class Reports:
         self._newest: dict[str, tuple[float, Report]] = {}
         self._known_since: dict[str, float] = {}
         """Time at which each peer was first seen, used to date peers that have sent no report."""
+        self._lost: set[str] = set()
+        """Peers whose connection has closed since their latest report."""
 
     def tell(self, report: Report, now: float) -> None:
         """Send this node's status report to every peer whose version supports status reports."""
         self._newest[self._name] = (0.0, report)
         report = shortened(report)
+        plain = replace(report, free_disk_bytes=None, waits=())
         self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
             if not says(hello):  # forget the last report of a peer that was downgraded
@@ -39,16 +47,27 @@ class Reports:
                 self._known_since.pop(peer, None)
             elif peer != self._name:
                 self._known_since.setdefault(peer, now)
-                self._consensus.send_to_peer(peer, encode(report, with_codes=hello.reads_codes))
+                told = report if reports_disk(hello) else plain
+                self._consensus.send_to_peer(peer, encode(told, with_codes=hello.reads_codes))
 
     def _forget_removed(self) -> None:
         members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
         for said in (self._newest, self._known_since):
             for name in said.keys() - members:
                 del said[name]
+        self._lost &= members
 
     def take(self, peer: str, report: Report, now: float) -> None:
         self._newest[peer] = (now, report)
+        self._lost.discard(peer)
+
+    def on_peer_lost(self, peer: str) -> None:
+        self._lost.add(peer)
+
+    def received_since(self, peer: str, since: float) -> Report | None:
+        """Return a peer's latest report if it arrived after `since`, on the current connection."""
+        at, report = self._newest.get(peer, (since, None))
+        return report if at >= since and peer not in self._lost else None
 
     def heard(self, now: float) -> Mapping[str, PeerReport]:
         """Return each peer's latest report and its age."""
@@ -92,6 +111,11 @@ def says(hello: Hello) -> bool:
     return hello.command_version >= SINCE_VERSION
 
 
+def reports_disk(hello: Hello) -> bool:
+    """Return whether a node's version sends and reads the free disk space in status reports."""
+    return hello.command_version >= DISK_SINCE_VERSION
+
+
 def shortened(report: Report) -> Report:
     """Drop the warnings that would make a report too large for one frame on a peer connection."""
     left, kept = TEXT_BYTES, []
@@ -100,4 +124,5 @@ def shortened(report: Report) -> Report:
         if size <= left:
             left -= size
             kept.append(problem)
-    return Report(report.memory_limit, report.state_limit, report.reaches_majority, tuple(kept))
+    waits = tuple((name, why[:WAIT_CHARACTERS]) for name, why in report.waits)
+    return replace(report, problems=tuple(kept), waits=waits)

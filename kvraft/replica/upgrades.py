@@ -20,7 +20,7 @@ from kvraft.core.commands import (
     version_of,
 )
 from kvraft.core.machine import StateMachine
-from kvraft.core.members import voters
+from kvraft.core.members import leaving, voters
 from kvraft.core.versions import HELD, RELEASES, SKIPS_MEMBERS_SINCE, known_version
 from kvraft.replica.leadership import MemberProposer
 from kvraft.replica.limits import ReplicaLimits
@@ -241,7 +241,7 @@ def _drops_absent_voter(
     if not isinstance(command, Configure):
         return False
     absent = voters(machine.configuration).difference(connected)
-    return bool(absent - voters(command))
+    return bool(absent - voters(command) or absent & leaving(command).keys())
 
 
 def present(consensus: Consensus) -> dict[str, Hello]:

@@ -215,7 +215,7 @@ class MembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("name", "disk_id", "endpoint", "command_version", "peer_address", "is_learner", "waits_for")
+    __slots__ = ("name", "disk_id", "endpoint", "command_version", "peer_address", "is_learner", "waits_for", "reachable", "replaces")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DISK_ID_FIELD_NUMBER: _ClassVar[int]
     ENDPOINT_FIELD_NUMBER: _ClassVar[int]
@@ -223,6 +223,8 @@ class Member(_message.Message):
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     IS_LEARNER_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
     name: str
     disk_id: str
     endpoint: str
@@ -230,7 +232,9 @@ class Member(_message.Message):
     peer_address: str
     is_learner: bool
     waits_for: str
-    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ..., peer_address: _Optional[str] = ..., is_learner: bool = ..., waits_for: _Optional[str] = ...) -> None: ...
+    reachable: bool
+    replaces: str
+    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ..., peer_address: _Optional[str] = ..., is_learner: bool = ..., waits_for: _Optional[str] = ..., reachable: bool = ..., replaces: _Optional[str] = ...) -> None: ...
 
 class AddMembersRequest(_message.Message):
     __slots__ = ("peer_addresses",)
@@ -252,14 +256,38 @@ class AddMembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class RemoveMemberRequest(_message.Message):
-    __slots__ = ("name", "allow_single")
+    __slots__ = ("name", "allow_single", "force", "allow_removed")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ALLOW_SINGLE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_REMOVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     allow_single: bool
-    def __init__(self, name: _Optional[str] = ..., allow_single: bool = ...) -> None: ...
+    force: bool
+    allow_removed: bool
+    def __init__(self, name: _Optional[str] = ..., allow_single: bool = ..., force: bool = ..., allow_removed: bool = ...) -> None: ...
 
 class RemoveMemberResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
+class ReplaceMemberRequest(_message.Message):
+    __slots__ = ("old_name", "name", "peer_address", "force", "must_understand")
+    OLD_NAME_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
+    old_name: str
+    name: str
+    peer_address: str
+    force: bool
+    must_understand: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, old_name: _Optional[str] = ..., name: _Optional[str] = ..., peer_address: _Optional[str] = ..., force: bool = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ReplaceMemberResponse(_message.Message):
     __slots__ = ("header",)
     HEADER_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader

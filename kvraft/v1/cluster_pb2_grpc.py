@@ -55,6 +55,11 @@ class ClusterServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
                 _registered_method=True)
+        self.ReplaceMember = channel.unary_unary(
+                '/kvraft.v1.ClusterService/ReplaceMember',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberResponse.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/kvraft.v1.ClusterService/TransferLeadership',
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.SerializeToString,
@@ -147,6 +152,15 @@ class ClusterServiceServicer(object):
     def RemoveMember(self, request, context):
         """Removes a voter or a learner. If that member is the leader, it transfers leadership first. The
         cluster's format version (`StatusResponse.command_version`) must be at least 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReplaceMember(self, request, context):
+        """Records the replacement of a member by a new node, and returns. The leader then adds the node, promotes it
+        and removes the old member. The call can be repeated. To cancel the replacement, remove the new member. The
+        cluster's format version (`StatusResponse.command_version`) must be at least 5.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -263,6 +277,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RemoveMember,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.SerializeToString,
+            ),
+            'ReplaceMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReplaceMember,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberResponse.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
@@ -434,6 +453,33 @@ class ClusterService(object):
             '/kvraft.v1.ClusterService/RemoveMember',
             kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReplaceMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/ReplaceMember',
+            kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.ReplaceMemberResponse.FromString,
             options,
             channel_credentials,
             insecure,

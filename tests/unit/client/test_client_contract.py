@@ -47,6 +47,7 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Limits",
         "Members",
         "AddMembers",
+        "ReplaceMember",
         "ListInvariants",
         "ListGuards",
         "Contention",

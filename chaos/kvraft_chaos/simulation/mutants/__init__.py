@@ -13,6 +13,7 @@ from kvraft_chaos.simulation.mutants import (
     growth,
     locks,
     members,
+    replacements,
     service,
     state,
 )
@@ -27,6 +28,7 @@ __all__ = [
     "growth",
     "locks",
     "members",
+    "replacements",
     "service",
     "state",
 ]

@@ -15,7 +15,7 @@ from kvraft.consensus.quorum import Configuration
 from kvraft.core.commands import Configure
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem
-from kvraft.replica import leadership
+from kvraft.replica import leadership, member_checks
 from kvraft.replica.outcomes import Done
 from kvraft.replica.reconfiguration import Reconfiguration
 from kvraft.replica.replica import Replica
@@ -147,7 +147,10 @@ def learners_count() -> Patch:
 @mutant("a_learner_never_comes", "promoted")
 def promoted_unseen() -> Patch:
     """Bug: a learner is promoted even if it has not caught up."""
-    return replaced(Reconfiguration, "_obstacle", lambda *_: "")
+    return together(
+        replaced(Reconfiguration, "_obstacle", _nothing),
+        replaced(member_checks, "before_promotion", _nothing),
+    )
 
 
 @mutant("one_voter_waits_for_two_learners", "promoted")
@@ -183,7 +186,10 @@ def leader_removes_itself() -> Patch:
 @mutant("the_node_with_the_newest_data_is_not_removed", "majority-lost")
 def removal_costs_the_majority() -> Patch:
     """Bug: a voter is removed even if the remaining voters are down or lagging."""
-    return replaced(Reconfiguration, "_lacking", _nothing)
+    return together(
+        replaced(member_checks, "lacking", _nothing),
+        replaced(member_checks, "down_beside", _nothing),
+    )
 
 
 @mutant("removed_nodes_come_back", "not-told")

@@ -13,6 +13,7 @@ from kvraft_chaos.simulation.schedules import (
     members,
     names,
     rejoin,
+    replacements,
     service,
 )
 
@@ -29,5 +30,6 @@ __all__ = [
     "members",
     "names",
     "rejoin",
+    "replacements",
     "service",
 ]

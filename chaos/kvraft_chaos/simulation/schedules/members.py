@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason
+from kvraft.core.members import replacing
 from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
 from kvraft_chaos.simulation.client_process import application
@@ -43,6 +45,13 @@ def _learners(cluster: Cluster, names: str) -> None:
     cluster.insist(lambda at: cluster.add(at, *names), lambda: {*names} <= {*cluster.members})
     world.restart(*names)
     world.until(lambda: all(process(world, name).is_member() for name in names))
+
+
+def _swap(cluster: Cluster, old: str, new: str) -> None:
+    """Replace a healthy member, even if another member is down."""
+    change = partial(replacing, old=old, name=new, address=cluster.join(new, "A"), force=True)
+    cluster.world.restart(new)
+    cluster.insist(lambda at: cluster.ask(at, change), lambda: old not in cluster.members)
 
 
 def _split(world: World, side: Iterable[str], other: Iterable[str]) -> None:
@@ -200,8 +209,7 @@ def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
     """A lagging node must vote for a new member that it does not know yet (octo-im #43)."""
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
-    cluster.grow("D")
-    cluster.shrink("B")
+    _swap(cluster, "B", "D")
     world.crash("A", "B")
     world.restart("C")
     return findings(does_not_serve=not serves(world))
@@ -211,10 +219,8 @@ def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
 def one_that_lags_knows_the_candidates_name_with_another_disk(world: World) -> Findings:
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
-    cluster.grow("D")
-    cluster.shrink("B")
-    cluster.grow("B")
-    cluster.shrink("D")
+    _swap(cluster, "B", "D")
+    _swap(cluster, "D", "B")
     world.crash("A", "D")
     world.restart("C")
     return findings(does_not_serve=not serves(world))
@@ -419,7 +425,7 @@ def the_node_with_the_newest_data_is_not_removed(world: World) -> Findings:
     cluster = bootstrapped(world, "ABC")
     world["B"].speed.extra = 1.5
     world.write("A")
-    world.run(0.6)
+    world.run(1.2)
     behind = _reason(world, cluster.remove("A", "C"))
     world.crash("B")
     down = _reason(world, cluster.remove("A", "C"))

@@ -1,0 +1,108 @@
+"""Injected bugs in replacements, and in the checks that keep a change from weakening a cluster."""
+
+from dataclasses import replace
+from typing import Any
+
+from kvraft.consensus.interface import PeerStatus
+from kvraft.core import frozen, members
+from kvraft.core.commands import Configure
+from kvraft.problems import Code, Problem
+from kvraft.replica import follower_health, member_checks
+from kvraft.replica.follower_health import FollowerHealth
+from kvraft.replica.learners import Learners
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
+
+
+def _nothing(*_: object, **__: object) -> None:
+    """Do nothing."""
+
+
+@mutant("a_dead_member_is_replaced_after_a_power_cut", "unfinished")
+def snapshot_without_replacements() -> Patch:
+    """Bug: a snapshot omits the unfinished replacements."""
+    encode = frozen._members  # noqa: SLF001 - the bug is injected here
+
+    def forgetful(disks: Any, configuration: Configure | None) -> bytes:
+        return encode(disks, configuration and replace(configuration, replacements=()))
+
+    return replaced(frozen, "_members", forgetful)
+
+
+@mutant("two_dead_members_are_replaced_at_once", "wrong-order")
+def promoted_before_the_dead_member_leaves() -> Patch:
+    """Bug: a new member is promoted before the dead member that it replaces is removed."""
+    return replaced(member_checks, "goes_first", _nothing)
+
+
+@mutant("the_leader_is_lost_while_a_name_is_reused", "unfinished")
+def reused_name_not_added() -> Patch:
+    """Bug: the leader does not add the new member after it has removed the old one first."""
+    return replaced(members, "admitted", lambda present: present)
+
+
+@mutant("a_member_is_added_while_one_of_three_is_dead", "does-not-serve")
+def quorum_depends_on_a_new_voter() -> Patch:
+    """Bug: a learner is promoted although its failure would then stop the store."""
+    return replaced(member_checks, "indispensable", _nothing)
+
+
+@mutant("a_healthy_member_is_removed_while_another_is_dead", "healthy-removed")
+def healthy_member_removed() -> Patch:
+    """Bug: a healthy voter is removed without force while another voter is dead."""
+    return replaced(member_checks, "down_beside", _nothing)
+
+
+@mutant("another_member_dies_during_a_replacement", "healthy-removed")
+def replacement_does_not_pause() -> Patch:
+    """Bug: the replacement of a healthy voter continues after another voter has died."""
+    return replaced(member_checks, "paused", _nothing)
+
+
+@mutant("another_member_dies_after_the_new_one_votes", "healthy-removed")
+def replaced_member_removed_unchecked() -> Patch:
+    """Bug: once the new member votes, the old member is removed whatever has failed since."""
+    return replaced(member_checks, "before_retirement", _nothing)
+
+
+@mutant("a_learner_has_too_little_disk_space", "promoted")
+def full_learner_promoted() -> Patch:
+    """Bug: a learner is promoted even if its disk is nearly full."""
+    unfit = Learners.unfit
+
+    def but_for_disk(self: Learners, name: str) -> Problem | None:
+        why = unfit(self, name)
+        return None if why and why.code is Code.PROMOTION_NEEDS_DISK else why
+
+    return replaced(Learners, "unfit", but_for_disk)
+
+
+@mutant("a_learner_restarts_and_does_not_report_its_disk", "promoted")
+def unknown_disk_space_suffices() -> Patch:
+    """Bug: a learner is promoted before it has reported its free disk space."""
+    return replaced(Learners, "unconfirmed", _nothing)
+
+
+def _responds_within(limit_ms: int) -> Patch:
+    def responds(_: FollowerHealth, peer: PeerStatus) -> bool:
+        age_ms = peer.contact_age_ms
+        return peer.connected and age_ms is not None and age_ms <= limit_ms
+
+    return replaced(FollowerHealth, "_responds", responds)
+
+
+@mutant("slow_members_replace_a_dead_one", "unfinished")
+def slow_member_counts_as_dead() -> Patch:
+    """Bug: every member must respond as quickly as a member on a fast link."""
+    return _responds_within(300)
+
+
+@mutant("a_slow_learner_catches_up_during_writes", "unfinished")
+def slow_learner_never_catches_up() -> Patch:
+    """Bug: a learner must have entries that a slow link cannot have delivered yet."""
+    return replaced(follower_health, "POLLS_KEPT", 1)
+
+
+@mutant("a_fast_member_falls_silent_before_a_removal", "majority-lost")
+def silent_member_counts_as_slow() -> Patch:
+    """Bug: every member may be as late as the slowest member that can sustain a quorum."""
+    return _responds_within(1_000)

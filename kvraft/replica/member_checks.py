@@ -1,0 +1,88 @@
+"""Safety checks that keep a membership change from weakening the cluster. All are pure."""
+
+from collections.abc import Set as AbstractSet
+
+from kvraft.core.commands import Configure
+from kvraft.core.members import leaving, replacement_by, voters
+from kvraft.problems import Code, Problem
+from kvraft.replica.follower_health import Health
+
+
+def spare(names: AbstractSet[str], health: Health) -> int:
+    """Return how many further failures these voters survive; negative if they lack a quorum."""
+    return len(names & health.current) - (len(names) // 2 + 1)
+
+
+def lacking(names: AbstractSet[str], health: Health) -> str | None:
+    """Return an error message if these voters would have no reachable, up-to-date majority."""
+    if spare(names, health) >= 0:
+        return None
+    return (
+        f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, because "
+        f"these members are unreachable or lagging: {', '.join(sorted(names - health.current))}"
+    )
+
+
+def down_beside(present: Configure, name: str, health: Health) -> str:
+    """Return the unreachable voters if `name` is a reachable voter, and otherwise ""."""
+    names = voters(present)
+    return ", ".join(sorted(names - health.reachable)) if name in names & health.reachable else ""
+
+
+def paused(present: Configure, new: str, health: Health) -> Problem | None:
+    """Return why the replacement by `new` must not remove a healthy voter now, or None."""
+    replacement = replacement_by(present, new)
+    if replacement is None or replacement.is_forced or replacement.old not in leaving(present):
+        return None
+    down = down_beside(present, replacement.old, health)
+    return Code.REPLACEMENT_NEEDS_VOTER.of(members=down, old=replacement.old) if down else None
+
+
+def goes_first(present: Configure, new: str, health: Health) -> str | None:
+    """Return the unreachable voter that must be removed before `new` is promoted, or None."""
+    names = voters(present)
+    old = next((each.old for each in leaving(present).values() if each.new == new), None)
+    return old if old in names - health.reachable and len(names) > 2 else None
+
+
+def before_promotion(
+    present: Configure, name: str, ready: AbstractSet[str], health: Health
+) -> Problem | None:
+    """Return why a learner must wait although it has caught up, or None.
+
+    `ready` holds all learners that have caught up.
+    """
+    names, old = voters(present), goes_first(present, name, health)
+    if why := lacking(names - {old} if old else names | {name}, health):
+        return Code.PROMOTION_NEEDS_QUORUM.of(detail=why)
+    if old:
+        return None
+    return paused(present, name, health) or indispensable(present, name, ready, health)
+
+
+def indispensable(
+    present: Configure, name: str, ready: AbstractSet[str], health: Health
+) -> Problem | None:
+    """Return a warning if a promotion would turn a failure of the new node into an outage.
+
+    Such a promotion is allowed if the next change follows at once and ends that risk.
+    """
+    names = voters(present)
+    if spare(names, health) < 0 or spare(names | {name}, health) > 0:
+        return None
+    if any(paused(present, other, health) is None for other in ready - {name}):
+        return None
+    if len(names) == 1:
+        return Code.PROMOTION_NEEDS_LEARNER.of()
+    if any(each.new == name and each.is_forced for each in leaving(present).values()):
+        return None
+    return Code.PROMOTION_NEEDS_VOTER.of(members=", ".join(sorted(names - health.current)))
+
+
+def before_retirement(present: Configure, old: str, health: Health) -> Problem | None:
+    """Return why a replaced member must stay although its new member is a voter, or None."""
+    rest = voters(present) - {old}
+    why = lacking(rest, health) if len(rest) > 1 else "one voter alone would tolerate no failure"
+    if why is not None:
+        return Code.PROMOTION_NEEDS_QUORUM.of(detail=why)
+    return paused(present, leaving(present)[old].new, health)
