@@ -119,6 +119,13 @@ def parse_peers(given: object, *, option: str) -> dict[str, Address]:
     return result
 
 
+def _addresses(given: object, *, option: str) -> tuple[Address, ...]:
+    """Parse HOST:PORT items from a comma-separated string or a list."""
+    texts = given if isinstance(given, list) else [given]
+    items = [item for text in texts for item in str(text).split(",")]
+    return tuple(dict.fromkeys(parse_address(item, option=option) for item in items))
+
+
 def _boolean(value: object, *, option: str) -> bool:
     word = value.lower() if isinstance(value, str) else value
     if word in (False, "false", "0", "no", "off", ""):
@@ -174,6 +181,7 @@ CLUSTER_NAME = ValueType("name", _cluster_name, {"metavar": "NAME"}, reads_empty
 HOST_NAMES = ValueType("host names", _host_names, {"metavar": "NAME,..."})
 ADDRESS = ValueType("address", parse_address, {"metavar": "HOST:PORT"})
 LISTENER = ADDRESS._replace(read=_listener)
+ADDRESSES = ValueType("addresses", _addresses, {"metavar": "HOST:PORT,...", "action": "append"})
 MEMBERS = ValueType("addresses by name", parse_peers, {"metavar": "NAME=H:P,..."})
 ROUTES = MEMBERS._replace(argument={"metavar": "NAME=H:P", "action": "append"})
 DIRECTORY = ValueType("directory", None, {"metavar": "DIR"})
@@ -235,9 +243,10 @@ SETTINGS = {each.name: each for each in (
             "Names and peer addresses of the 3, 5 or 7 initial members, including this node. Not "
             "needed with --single or --join.", required=True),
     Setting("single", BOOLEAN, "Run a single-node cluster, without redundancy. Replaces --peers."),
-    Setting("join", ADDRESS,
-            "Peer address of any member of an existing cluster to join. Replaces --peers; "
-            "also run `kvraft member add`."),
+    Setting("join", ADDRESSES,
+            "Peer addresses of one or more members of an existing cluster to join. May be "
+            "repeated. Replaces --peers; also run `kvraft member add`. If no member answers there, "
+            "the node tries --peers, the addresses in its log, and members that dial it."),
     Setting("peer_listen", ADDRESS, "Address of the listener for Raft traffic from peers.",
             fallback="this node's address in --peers"),
     Setting("peer_advertise", ADDRESS, "Address at which peers reach this node.",
@@ -322,8 +331,8 @@ class ServerConfig:
     """The listener for metrics and health probes, which requires no client certificate."""
     http_hosts: frozenset[str]
     """Host names that HTTP clients may use for this node."""
-    join: Address | None
-    """The peer address of a member of the cluster that this node joins."""
+    join: tuple[Address, ...] | None
+    """Peer addresses of members of the cluster that this node joins, or None without `--join`."""
     peer_advertise: Address | None
     """The address at which peers reach this node, or None if unknown."""
 
@@ -338,7 +347,7 @@ class ServerConfig:
             own=str(self.peer_advertise or ""),
             peers={name: str(at) for name, at in self.peers.items() if name != self.name},
             dial={name: str(at) for name, at in self.dial.items()},
-            join=str(self.join or ""),
+            join=",".join(map(str, self.join or ())),
         )
 
 
@@ -437,7 +446,7 @@ def _flags(arguments: Sequence[str]) -> dict[str, Any]:
         meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
     for name, value in vars(found).items():
-        if value == "" and not SETTINGS[name].required:  # required flags are checked later
+        if value in ("", [""]) and not SETTINGS[name].required:  # required flags are checked later
             raise ConfigError(f"{SETTINGS[name].flag}: the value is empty")
     return {name: value for name, value in vars(found).items() if value is not None}
 
@@ -452,6 +461,8 @@ def _did_you_mean(meant: str | None, prefix: str = "") -> str:
 
 def _plain(setting: Setting, value: Any) -> Any:
     """Strip whitespace and quotes from a value, and validate paths."""
+    if isinstance(value, list) and setting.type is ADDRESSES:
+        return [_plain(setting, item) for item in value]
     if not isinstance(value, str):
         return value
     text, flag = AROUND.sub("", value), setting.flag
@@ -537,7 +548,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
                 hint = f": remove the line [{option}], and put its options above all tables"
             raise ConfigError(f"--config: {path} has an unknown option {option!r}{hint}")
         if SETTINGS[option].type.read is not parse_peers:
-            if isinstance(value, dict | list):
+            if isinstance(value, dict if SETTINGS[option].type is ADDRESSES else dict | list):
                 raise ConfigError(f"--config: {path}: {option} takes a single value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
             # TOML treats settings below a table header as entries of that table, here as peers.
@@ -605,7 +616,20 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
     return listen, None
 
 
-def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Address | None]:
+def _other_members(join: Sequence[Address], own: Address | None) -> tuple[Address, ...]:
+    """Return the `--join` addresses without this node's own, so that nodes can share one list."""
+    others = tuple(each for each in join if each != own)
+    wrong = next((each for each in others if each.host in EVERY_ADDRESS), None if others else own)
+    if wrong is not None:
+        raise ConfigError(
+            f"--join: {wrong} is this node; give the peer address of an existing member"
+        )
+    return others
+
+
+def _join_mode(
+    settings: Values, own: Address | None
+) -> tuple[bool | None, tuple[Address, ...] | None]:
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
@@ -613,10 +637,8 @@ def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Addr
             f"--join and {other} conflict: a node either joins an existing cluster or bootstraps a "
             "new one"
         )
-    if join is not None and (join == own or join.host in EVERY_ADDRESS):
-        raise ConfigError(
-            f"--join: {join} is this node; give the peer address of an existing member"
-        )
+    if join is not None:
+        join = _other_members(join, own)
     if rejoin and restore:
         raise ConfigError(
             "--rejoin and --restore conflict: a node either rejoins a cluster or bootstraps a new "

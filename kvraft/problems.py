@@ -68,21 +68,29 @@ class Code(Enum):
     """A second process uses a node's name, and is refused until the first is known to be dead."""
     DUPLICATE_PROCESS = (
         "two processes run as {node}, with the same disk ID: {peer} refused one, because another "
-        "is running at the address that its --peers lists for {node}",
+        "is running at the address that it has for {node}",
         "stop the duplicate, or correct the address",
     )
     """Two live processes use the same node name and disk ID, so one runs on a copied directory."""
     WRONG_NODE = (
         "{node} dialled a member's address, but {peer} answers there",
-        "correct --peers of {node}, or replace the member",
+        "correct that address, or replace the member; if it is a host name, a cached DNS answer "
+        "may be outdated",
     )
     """A node dials a member's address and reaches a node with a different name."""
     WRONG_ADDRESS = (
         "{peer} is already connected to a different node named {node}",
-        "correct the address of {peer} in --peers of {node}, or that of {node} in --peers of "
-        "{peer}",
+        "stop the refused node if it runs on a former machine of {node}; otherwise correct the "
+        "address that {node} has for {peer}, or the address that {peer} has for {node}",
     )
     """A process with a different disk claims the name of a member that is running."""
+    FORMER_ADDRESS = (
+        "{node} runs at {address} with an empty data directory, but the member list has {node} at "
+        "{recorded}",
+        "stop the node at {address}; only if the member at {recorded} is lost, run `kvraft member "
+        "replace {node} {node}={address}`",
+    )
+    """An empty node runs at an address that the member has left, and that `--peers` still lists."""
     CLUSTER_NAME_MISMATCH = (
         "{node} belongs to the cluster {cluster}, but this node belongs to {peer_cluster}",
         f"all nodes of a cluster need the same --cluster; {COPY_ADVICE}",
@@ -95,7 +103,7 @@ class Code(Enum):
     """Two nodes have data from clusters that were bootstrapped separately."""
     FOREIGN_NODE = (
         "{node} belongs to another cluster, which has its own member named {peer}",
-        "correct the address of {node} in --peers of {peer}",
+        "correct the address that {peer} has for {node}, or that {node} has for {peer}",
     )
     """A node with a member's name connects, but belongs to a different cluster."""
     BACKUP_MISMATCH = (
@@ -229,7 +237,8 @@ class Code(Enum):
     ONE_WAY_CONNECTION = (
         "{node} can connect to some members ({peers}), but they do not connect back: either they "
         "have a wrong address for {node}{detail}, or the network drops their packets",
-        "check the logs of those members, `kvraft member list`, and --peer-advertise of {node}",
+        "check the logs of those members, `kvraft member list`, and --peer-advertise of {node}. If "
+        "the IP address of {node} has just changed, wait until their cached DNS answers expire",
     )
     """A node can connect to a peer, but that peer does not connect back."""
     PEER_PORT_LOOPBACK = (

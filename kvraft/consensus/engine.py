@@ -331,8 +331,7 @@ class RaftEngine:
 
     @entry_point
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
-        self._handshake.refused_by(peer, refusal)
-        self._peer_set.on_dial_failed(peer, address)
+        self._peer_set.on_dial_failed(peer, address, refusal)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
         # Ignore a peer's claim that this node was removed while a leader still sends heartbeats.
         # Leaders never contact removed nodes, so the claim is outdated or from a cloned cluster.

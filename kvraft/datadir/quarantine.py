@@ -203,4 +203,5 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
         damage,
         folder,
     )
-    return replace(config, join=probe.member() or config.join)
+    member = probe.member()
+    return replace(config, join=(member,) if member else config.join)

@@ -423,7 +423,7 @@ def serves_only_here(config: ServerConfig) -> bool:
     """Return whether the node accepts only local clients although its peers are on other hosts."""
     if config.advertise != str(config.listen):
         return False
-    others = [*config.peers.values(), *filter(None, [config.join])]
+    others = [*config.peers.values(), *(config.join or ())]
     if all(each.host == "localhost" or _is_loopback(each.host) for each in others):
         return False
     found = socket.getaddrinfo(*config.listen, type=socket.SOCK_STREAM)

@@ -382,7 +382,7 @@ def test_two_new_clusters_that_share_one_wrong_address_both_start(machines):
     put(machines["n1"], "k")
     with Client([machine.endpoint for machine in others], timeout=60) as kv:
         kv.get("any")  # two of them are a cluster, whoever leads it
-    line = others[0].says("n3 refuses us", "correct the address of n3 in --peers of n1")
+    line = others[0].says("n3 refuses us", "correct the address that n1 has for n3")
     assert "WARNING" in line
     assert "--rejoin" not in line
     others[0].stop()

@@ -445,6 +445,9 @@ class Network:
             is_there = other.address_of(name) == wanted and other.reach() is Reach.SERVING
             if is_there and name != source and self.is_whole(source, name):
                 other.post(partial(self._answer_joiner, name, source, engine, engine.hello()))
+                break
+        else:
+            host.post(partial(engine.on_dial_failed, ANY_MEMBER, host.address_of(ANY_MEMBER)))
         pause = self._timing.refused_redial_ms / 1000.0
         self._scheduler.after(pause, lambda: host.post(partial(self._introduce, source)))
 

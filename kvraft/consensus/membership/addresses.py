@@ -17,11 +17,17 @@ class Addresses:
     dial: Mapping[str, str] = field(default_factory=dict)
     """Address overrides from `--dial`; no other address is tried for these peers."""
     join: str = ""
-    """The `--join` address: any existing member, from which this node learns the member list."""
+    """The comma-separated `--join` addresses: members that can tell this node the member list."""
+
+    @property
+    def joins(self) -> list[str]:
+        return self.join.split(",") if self.join else []
 
     @property
     def given(self) -> dict[str, str]:
-        return {**self.peers, ANY_MEMBER: self.join} if self.join else {**self.peers}
+        """The `--peers` and `--join` addresses, as the node metadata stores them."""
+        joins = {f"{ANY_MEMBER}{place or ''}": at for place, at in enumerate(self.joins)}
+        return {**self.peers, **joins}
 
 
 class AddressBook:
@@ -31,11 +37,20 @@ class AddressBook:
         """`before` holds the peer addresses that were configured before this node moved."""
         self._before = before
         self._name = name
-        self._settings = settings
+        self.settings = settings
+        self._edited = {name for name, at in settings.peers.items() if before.get(name, at) != at}
+        """The peers whose address in `--peers` has just changed, and is not in the log yet."""
         self.recorded: Mapping[str, str] = {}
         """The members' addresses as recorded in the log, including this node's address."""
         self._heard: dict[str, str] = {}
         self._chosen: dict[str, str] = {}
+
+    def record(self, addresses: Mapping[str, str]) -> None:
+        """Use the addresses of a new member list."""
+        self.recorded = addresses
+        self._edited -= {
+            name for name, at in addresses.items() if at == self.settings.peers.get(name)
+        }
 
     def address(self, peer: str) -> str:
         """Return the address to dial for a peer, or "" if no address is known."""
@@ -60,9 +75,36 @@ class AddressBook:
         self._heard.pop(peer, None)
         self._chosen.pop(peer, None)
 
+    def known(self) -> list[str]:
+        """Return every address at which this node may look for a member."""
+        # A node that replays the log from before its addition cannot tell whether it is in a clone.
+        recorded = self.recorded if self._name in self.recorded else {}
+        peers = dict.fromkeys([*self.settings.peers, *sorted(recorded.keys() - {self._name})])
+        return [address for peer in peers for address in self._candidates(peer)]
+
+    def is_outdated(self, peer: str, address: str) -> bool:
+        """Return whether `--peers` still lists a member at an address that the log has replaced."""
+        return (
+            address == self.settings.peers.get(peer)
+            and self.recorded.get(peer, "") not in ("", address)
+            and peer not in self._edited
+            and not self.is_elsewhere()
+        )
+
+    def source(self, peer: str, address: str) -> str:
+        """Name the origin of a peer's address, so that an operator knows where to correct it."""
+        settings = self.settings
+        if peer in settings.dial:
+            return "--dial"
+        if address == settings.peers.get(peer):
+            return "--peers"
+        if address == self.recorded.get(peer):
+            return "the member list (`kvraft member list`)"
+        return "--join" if address in settings.joins else f"the announcement of {peer}"
+
     def differences(self) -> list[str]:
         """Describe each address in the settings that differs from the address in the log."""
-        given = {**self._settings.peers, self._name: self._settings.own}
+        given = {**self.settings.peers, self._name: self.settings.own}
         return [
             f"{name} is at {self.recorded[name]}, not at {address}"
             if name in self.recorded
@@ -72,7 +114,7 @@ class AddressBook:
         ]
 
     def _candidates(self, peer: str) -> list[str]:
-        settings = self._settings
+        settings = self.settings
         if peer in settings.dial:
             return [settings.dial[peer]]
         recorded = None if self.is_elsewhere() else self.recorded.get(peer)
@@ -85,13 +127,13 @@ class AddressBook:
         This happens when a cluster has moved or has been cloned. The old addresses in the log must
         then not be dialled, because a clone would reach the original cluster.
         """
-        settings, recorded = self._settings, self.recorded
+        settings, recorded = self.settings, self.recorded
         if not settings.own or recorded.get(self._name) in (None, "", settings.own):
             return False
         given = {
             name: at
             for name, at in settings.given.items()
-            if name == ANY_MEMBER or recorded.get(name)
+            if name not in settings.peers or recorded.get(name)
         }
         known = {*recorded.values(), *self._before.values()}
         new = [name for name, address in given.items() if address not in known]

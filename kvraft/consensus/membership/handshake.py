@@ -6,9 +6,12 @@ from typing import Final
 from kvraft.consensus.interface import ANY_MEMBER, Hello
 from kvraft.consensus.links import Link, Links
 from kvraft.consensus.membership import peer_check
+from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.join_search import JoinSearch
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_check import Challenge, Effect, View
+from kvraft.consensus.membership.precedence import Precedence
 from kvraft.consensus.messages import Ping, Pong
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
@@ -25,6 +28,10 @@ class Handshake:
     def __init__(
         self, shared: Shared, links: Links, membership: Membership, rotation: DiskIdRotation
     ) -> None:
+        identity = membership.local.identity
+        self.book = AddressBook(shared.name, identity.addresses, identity.metadata.given)
+        self.search = JoinSearch(shared, self.book)
+        self.precedence = Precedence(shared, membership)
         self._shared = shared
         self._links = links
         self._membership = membership
@@ -65,6 +72,7 @@ class Handshake:
         if Effect.RECORD_HELLO in effects:
             self._links[name].seen = hello
         if Effect.RECORD_STRANGER in effects:
+            self.search.on_stranger(hello)
             self._membership.on_stranger(hello)
         if Effect.DIAL_JOIN in effects:
             self._shared.runtime.dial_now(ANY_MEMBER)
@@ -87,6 +95,8 @@ class Handshake:
         expected_disk = membership.disks.newest_id(table.disks.get(hello.name, 0))
         holder = link.holder if link.holder and link.holder.boot_id != hello.boot_id else None
         is_old = holder is not None and holder.command_version < _PINGS_SINCE
+        caller = link.inbound_hello if link.inbound and link.holder is None else None
+        precedence, has_moved = self.precedence, self.book.is_outdated(hello.name, hello.address)
         return View(
             own=membership.hello(),
             switches=shared.switches,
@@ -103,6 +113,7 @@ class Handshake:
             listed_since=listed.since if listed else 0,
             expected_disk=expected_disk,
             has_expected_disk=self._links.up_to_date(hello).is_disk(expected_disk),
+            moved_to=self.book.recorded[hello.name] if has_moved else "",
             history_differs=history.differs(hello),
             own_history_is_old=history.is_old(hello, table),
             shows_history=history.is_shown(hello),
@@ -110,6 +121,13 @@ class Handshake:
             distrust=self._distrusted.get(self._distrust_key(hello)),
             previous=link.hello,
             holder=holder,
+            displaces_holder=holder is not None and precedence.displaces(hello, holder),
+            holder_prevails=holder is not None and precedence.prevails(holder, hello),
+            is_displaced=(
+                caller is not None
+                and caller.boot_id != hello.boot_id
+                and precedence.displaces(caller, hello)
+            ),
             holder_ignores_pings=link.outbound and is_old,
             challenge=self._challenge(link, now),
             is_rotating=self._rotation.is_running(now),
@@ -136,7 +154,8 @@ class Handshake:
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return
         link.asked_at, link.answered_at = None, self._shared.runtime.now()
-        if link.rival.is_disk(self._membership.disks.stored.disks.get(peer)):
+        is_superseded = link.holder and self.precedence.prevails(link.holder, link.rival)
+        if link.rival.is_disk(self._membership.disks.stored.disks.get(peer)) and not is_superseded:
             self._rotation.start()
 
     def distrust(self, peer: str, acknowledged: int) -> None:

@@ -59,6 +59,7 @@ class View:
     listed_since: int  # the log index at which this node name was last added to the cluster
     expected_disk: int  # the disk ID that the peer must present; 0 if none is registered
     has_expected_disk: bool
+    moved_to: str  # the member's recorded address, if the peer runs at an outdated one; else empty
     history_differs: bool
     own_history_is_old: bool  # whether this node may run on an old copy of its data directory
     shows_history: bool  # whether the peer's handshake proves it has our newest committed entry
@@ -67,6 +68,9 @@ class View:
 
     previous: Hello | None  # the handshake received on our last outbound connection to this peer
     holder: Hello | None  # handshake of another process that is connected under the same name
+    displaces_holder: bool  # whether the member table gives the name to the peer, not to `holder`
+    holder_prevails: bool  # whether the member table gives the name to `holder`
+    is_displaced: bool  # whether the table favours another process that we have yet to dial back
     holder_ignores_pings: bool  # whether the already connected peer's release lacks ping support
     challenge: Challenge
     is_rotating: bool  # whether a disk ID rotation has started recently
@@ -86,7 +90,8 @@ def decide(view: View, hello: Hello) -> Decision:
     refusal = _check_cluster(view.own, hello) or check_disk(view, hello)
     if refusal and view.holder and family(view.holder.disk_id) != family(hello.disk_id):
         refusal = Code.WRONG_ADDRESS.of(node=hello.name, peer=view.own.name)
-    if (refusal := refusal or view.distrust) or not view.switches.keep_holder:
+    refusal = refusal or view.distrust or _check_address(view, hello)
+    if refusal or not view.switches.keep_holder:
         return Decision(refusal, Effect.RECORD_HELLO)
     refusal, effects = _check_holder(view, hello)
     if (view.is_rotating or Effect.ROTATE_IDS in effects) and _may_be_copy(view, hello):
@@ -112,7 +117,8 @@ def _check_member(view: View, hello: Hello) -> Decision:
     if not view.voters:
         return Decision(Code.MEMBERS_UNKNOWN.of(peer=mine), effects | Effect.DIAL_JOIN)
     known = ", ".join(sorted(view.members | {mine}))
-    return Decision(Code.NOT_A_MEMBER.of(node=name, members=known), effects)
+    cluster_id = f"{view.own.cluster_id:016x}"
+    return Decision(Code.NOT_A_MEMBER.of(node=name, members=known, cluster_id=cluster_id), effects)
 
 
 def _was_removed(view: View, hello: Hello) -> bool:
@@ -204,13 +210,26 @@ def _history_fault(view: View, hello: Hello) -> str:
     return ""
 
 
+def _check_address(view: View, hello: Hello) -> Problem | None:
+    """Refuse an empty node on a member's former machine, which `--peers` may still list.
+
+    The leader would otherwise register the empty disk whenever the member itself is down.
+    """
+    if not view.moved_to or hello.cluster_id or view.has_expected_disk:
+        return None
+    return Code.FORMER_ADDRESS.of(node=hello.name, address=hello.address, recorded=view.moved_to)
+
+
 def _check_holder(view: View, hello: Hello) -> Decision:
     """Refuse a new connection if another process is already connected under the same node name.
 
-    The connected process is pinged, and is disconnected if it does not respond in time. The ping is
-    needed because followers do not otherwise send messages to each other.
+    The peer is accepted at once if the member table favours it. Otherwise the connected process is
+    pinged, and is disconnected if it does not respond in time. The ping is needed because followers
+    do not otherwise send messages to each other.
     """
-    if view.holder is None:
+    if view.is_displaced:
+        return Decision(Code.WRONG_ADDRESS.of(node=hello.name, peer=view.own.name))
+    if view.holder is None or view.displaces_holder:
         return Decision(None)
     challenge, contested = view.challenge, Code.NAME_CONTESTED.of(node=hello.name)
     if challenge is Challenge.NONE:
@@ -222,7 +241,8 @@ def _check_holder(view: View, hello: Hello) -> Decision:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
     is_copy = challenge is Challenge.ANSWERED and hello.is_disk(view.disks.get(hello.name))
-    effects = Effect.ROTATE_IDS if is_copy and view.may_rotate else NO_EFFECT
+    must_rotate = is_copy and not view.holder_prevails
+    effects = Effect.ROTATE_IDS if must_rotate and view.may_rotate else NO_EFFECT
     return Decision(code.of(node=hello.name, peer=view.own.name), effects)
 
 

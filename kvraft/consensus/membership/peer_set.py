@@ -5,22 +5,30 @@ log yet. This is necessary because such a member may be the current leader.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.interface import ANY_MEMBER, Hello
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Moved
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
 
 POLL_INTERVAL_S: Final = 0.25
 """Interval between checks of the peer set. A removed node is disconnected one interval late, so
 that it can still receive the response to its own removal request.
 """
 JOIN_PAUSE_S: Final = 1.0
-"""Time without a connection to any peer after which the `--join` address is dialled."""
+"""Time without a connection to any peer after which the `--join` addresses are dialled."""
+_MISDIALLED: Final = (
+    Code.WRONG_NODE,
+    Code.WRONG_ADDRESS,
+    Code.FOREIGN_NODE,
+    Code.DUPLICATE_PROCESS,
+)
+"""Refusals that can mean that this node has dialled a wrong address."""
 
 
 class PeerSet:
@@ -36,13 +44,14 @@ class PeerSet:
         self._handshake = handshake
         self._local = membership.local
         self._settings = self._local.identity.addresses
-        self._book = AddressBook(shared.name, self._settings, self._local.identity.metadata.given)
+        self._book = handshake.book
+        self._search = handshake.search
         self._dialled: dict[str, str] = {}
         """Maps each peer to the address of its next dial; "" if no address is known."""
         self._since: dict[str, int] = {}
         self._unlisted: set[str] = set()  # peers that were not members at the last poll
         self._is_reached = False  # whether a peer has connected to our advertised address
-        self._is_started = self._is_joining = False
+        self._is_started = False
         self._join_at = 0.0
         self._told: list[str] = []
         self.poll_at = 0.0
@@ -57,7 +66,7 @@ class PeerSet:
     def reconfigure(self) -> None:
         """Dial new members, and members whose address has changed."""
         listed = self._configurations.listed
-        self._book.recorded = {name: member.address for name, member in listed.items()}
+        self._book.record({name: member.address for name, member in listed.items()})
         for name, member in listed.items():
             if self._since.get(name, member.since) != member.since and name in self._dialled:
                 self._forget(name)  # a new member has reused the name of a removed member
@@ -96,17 +105,27 @@ class PeerSet:
         self._dial(hello.name)
 
     def on_introduced(self, hello: Hello) -> None:
-        """Reconnect to the node at the `--join` address, now that its node name is known."""
+        """Reconnect to the node that the search has found, now that its node name is known."""
+        address = self._search.address
         self._stop_joining()
         self._handshake.reached(hello)
         if self._handshake.is_of_cluster(hello):
             self._book.forget(hello.name)
-            self._book.hear(hello.name, self._settings.join)
+            self._book.hear(hello.name, address)
             self._unlisted.discard(hello.name)
             self._dial(hello.name)
             self._shared.runtime.dial_now(hello.name)
 
-    def on_dial_failed(self, peer: str, address: str) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None) -> None:
+        """Record the peer's refusal, if there is one, and switch to the peer's next address."""
+        if peer == ANY_MEMBER:
+            self._search.on_dial_failed(address, refusal)
+            refusal = self._search.refusal or refusal
+        elif refusal is not None and refusal.code in _MISDIALLED and address:
+            origin = f"{self._shared.name} took the address {address} from"
+            source = self._book.source(peer, address)
+            refusal = replace(refusal, fact=f"{refusal.fact} ({origin} {source})")
+        self._handshake.refused_by(peer, refusal)
         if peer in self._dialled:
             self._book.failed(peer, address)
             self._dial(peer)
@@ -152,13 +171,16 @@ class PeerSet:
         }
 
     def _is_aliased(self, peer: str) -> bool:
-        by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
+        address = self._links[peer].address
+        by_join = address in self._settings.joins and address != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 
     # -- periodic checks
     def poll(self, now: float, *, is_led: bool) -> None:
         """Disconnect former members, dial `--join` if isolated, and announce changed addresses."""
         self.poll_at = now + POLL_INTERVAL_S
+        if is_led:
+            self._handshake.precedence.led_at = now
         unlisted = self._dialled.keys() - self._listed()
         for peer in sorted(unlisted & self._unlisted):
             if not self._is_guest(peer):
@@ -194,14 +216,14 @@ class PeerSet:
     def _join(self, now: float) -> None:
         if any(map(self._is_up, self._dialled)):
             self._stop_joining()
-        elif now >= self._join_at and not self._is_joining:
-            self._is_joining = True
-            self._shared.runtime.dial_at(ANY_MEMBER, self._settings.join)
+            self._search.reset()
+        elif now >= self._join_at and not self._search.address:
+            self._search.dial_next()
 
     def _stop_joining(self) -> None:
         self._join_at = self._shared.runtime.now() + JOIN_PAUSE_S
-        if self._is_joining:
-            self._is_joining = False
+        if self._search.address:
+            self._search.address = ""
             self._links.forget(ANY_MEMBER)
             self._handshake.accepted_by(ANY_MEMBER)
 

@@ -65,6 +65,60 @@ def test_differences_are_named():
     assert found == ["b is at b:1, not at b:0", "x is not a member"]
 
 
+def test_the_source_of_an_address_is_named():
+    book = book_of(Addresses("a:1", {"b": "b:0"}, dial={"c": "proxy:1"}, join="x:1,alias:1"))
+
+    sources = [book.source("b", at) for at in ("b:0", "b:1", "alias:1", "b:2")]
+
+    listed = "the member list (`kvraft member list`)"
+    assert sources == ["--peers", listed, "--join", "the announcement of b"]
+    assert book.source("c", "proxy:1") == "--dial"
+
+
+def test_an_edited_address_is_outdated_only_after_the_log_has_left_it():
+    settings = Addresses("a:1", {"b": "b:0", "c": "c:1"})
+    assert book_of(settings, before=settings.peers).is_outdated("b", "b:0")
+
+    book = book_of(settings, before=RECORDED)
+    assert not book.is_outdated("b", "b:0")
+    book.record(RECORDED | {"b": "b:0"})
+    assert not book.is_outdated("b", "b:0")
+    book.record(RECORDED | {"b": "b:2"})
+    assert book.is_outdated("b", "b:0")
+
+
+def test_a_clone_does_not_search_at_the_addresses_in_its_log():
+    assert book_of(Addresses("a:1", {"b": "b:0"}, join="x:1")).known() == ["b:0", "b:1", "c:1"]
+    assert book_of(Addresses("a:2", join="b:2,c:2")).known() == []
+
+    before_its_addition = AddressBook("d", Addresses("d:1", join="b:2"), {})
+    before_its_addition.record(RECORDED)
+    assert before_its_addition.known() == []
+
+
+@pytest.mark.parametrize(
+    ("words", "environment", "toml"),
+    [
+        (["--join", "a:1", "--join", "[::1]:2"], {}, ""),
+        (["--join", "a:1, [::1]:2,own:1,a:1"], {"KVRAFT_JOIN": "other:1"}, ""),
+        ([], {"KVRAFT_JOIN": "a:1,[::1]:2"}, 'join = ["other:1"]'),
+        ([], {}, 'join = ["a:1", "[::1]:2"]'),
+        ([], {}, 'join = "a:1,[::1]:2"'),
+    ],
+)
+def test_join_takes_a_list(tmp_path, words, environment, toml):
+    (file := tmp_path / "kvraft.toml").write_text(toml)
+    given = [*JOINS[:4], "--peer-listen", "own:1", "--config", str(file), *words]
+
+    assert load(given, environment).addresses.joins == ["a:1", "[::1]:2"]
+
+
+def test_the_first_join_address_is_stored_under_the_key_of_older_releases():
+    given = Addresses(join="a:1,b:1").given
+
+    assert (given["the node of --join"], sorted(given.values())) == ("a:1", ["a:1", "b:1"])
+
+
 def test_a_joining_node_rejoins_and_tells_where_it_listens():
     config = load([*JOINS, "--peer-listen", "10.0.0.4:4380", "--listen", "0.0.0.0:4379"], {})
     anywhere = [*JOINS, "--peer-listen", "0.0.0.0:4380"]
@@ -80,6 +134,8 @@ def test_a_joining_node_rejoins_and_tells_where_it_listens():
     [
         ([], "--peer-listen is missing"),
         (["--peer-listen", "10.0.0.1:4380"], "--join: 10.0.0.1:4380 is this node"),
+        (["--peer-listen", "h:1", "--join", "0.0.0.0:1"], "--join: 0.0.0.0:1 is this node"),
+        (["--peer-listen", "h:1", "--join", "a:1,"], "--join: expected HOST:PORT, got ''"),
         (["--peer-listen", "h:1", "--rejoin", "false"], "--join and --rejoin false"),
         (["--peer-listen", "h:1", "--restore", "f"], "--join and --restore"),
         (["--peer-listen", "h:1", "--peer-advertise", "0.0.0.0:1"], "is a wildcard address"),

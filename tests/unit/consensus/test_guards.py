@@ -253,7 +253,7 @@ def test_another_process_waits_until_the_one_that_is_there_has_answered(world, r
 def test_a_process_with_another_disk_is_told_of_the_addresses(world, rival):
     rival(disk_id=77)
     world.run(0.01)
-    assert "correct the address of A in --peers of B" in rival(disk_id=77).advice
+    assert "correct the address that B has for A" in rival(disk_id=77).advice
 
 
 def test_who_does_not_answer_within_an_election_timeout_loses_the_name(world, rival):

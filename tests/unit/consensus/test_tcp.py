@@ -299,7 +299,7 @@ async def test_the_wrong_node_is_named_and_keeps_the_connection_that_is_meant_fo
     addresses = dict(zip("abc", free_addresses(3), strict=True))
     a, c = make("a", addresses, dial={"b": addresses["c"]}), make("c", addresses)
     async with running(c, a):
-        refusal = "b refuses us: a dialled a member's address, but c answers there; correct --peers"
+        refusal = "b refuses us: a dialled a member's address, but c answers there; correct that"
         await a.saw.until(lambda: refusal in str(a.saw.lines))
         await c.saw.until_up("a")
         assert (a.saw.count("out up", "b"), c.saw.count("in up", "a")) == (0, 1)

@@ -8,6 +8,7 @@ mutants with each new feature.
 
 from kvraft_chaos.simulation.mutants import (
     absent,
+    addresses,
     consensus,
     damage,
     growth,
@@ -23,6 +24,7 @@ __all__ = [
     "MUTANTS",
     "Mutant",
     "absent",
+    "addresses",
     "consensus",
     "damage",
     "growth",

@@ -3,6 +3,7 @@
 from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (
     absent,
+    addresses,
     clients,
     copies,
     damage,
@@ -20,6 +21,7 @@ from kvraft_chaos.simulation.schedules import (
 __all__ = [
     "SCHEDULES",
     "absent",
+    "addresses",
     "clients",
     "copies",
     "damage",

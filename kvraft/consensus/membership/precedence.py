@@ -1,0 +1,63 @@
+"""Decides which of two processes that use the same node name is the member.
+
+A former machine of a member can boot again, with an empty data directory or with a superseded disk
+ID. The member table decides between the two machines, so the order of their connections does not
+matter. Two processes never prevail over each other, so a name does not change hands back and forth.
+"""
+
+from typing import Final
+
+from kvraft.consensus.interface import Hello
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.shared import Shared
+
+_LEADERLESS_TIMEOUTS: Final = 2
+"""Election timeouts without a leader after which a node trusts a peer's newer member table."""
+
+
+class Precedence:
+    """Compares the handshakes of two processes that claim the same node name."""
+
+    def __init__(self, shared: Shared, membership: Membership) -> None:
+        self._shared = shared
+        self._membership = membership
+        self.led_at = shared.runtime.now()
+        """Time at which this node last had a leader, or else the time of its start."""
+
+    def prevails(self, one: Hello, other: Hello) -> bool:
+        """Return whether the newest member table that this node knows of favours `one`."""
+        if self._supersedes(other, one):
+            return False
+        if self._is_recorded(other):
+            return self._supersedes(one, other) and self._continues_history(one)
+        return self._is_recorded(one) or self._supersedes(one, other)
+
+    def displaces(self, one: Hello, other: Hello) -> bool:
+        """Return whether `one` takes the name from `other` now.
+
+        A cloned cluster can also show a newer member table. A node therefore keeps the disk in its
+        own table while it has a leader, which would send it any real change of that table.
+        """
+        limit_s = _LEADERLESS_TIMEOUTS * self._shared.timing.election_max_ms / 1000
+        is_leaderless = self._shared.runtime.now() - self.led_at > limit_s
+        return self.prevails(one, other) and (is_leaderless or not self._is_recorded(other))
+
+    def _is_recorded(self, hello: Hello) -> bool:
+        disks = self._membership.disks
+        return hello.is_disk(disks.newest_id(disks.current.get(hello.name, 0)))
+
+    def _supersedes(self, one: Hello, other: Hello) -> bool:
+        """Return whether `one` has the newest table, which lists its disk and not the other."""
+        membership, disk_id = self._membership, one.members.get(one.name)
+        return (
+            one.cluster_id == membership.local.identity.cluster_id != 0
+            and one.members_index > max(other.members_index, membership.disks.stored.index)
+            and one.is_disk(disk_id)
+            and not other.is_disk(disk_id)
+        )
+
+    def _continues_history(self, hello: Hello) -> bool:
+        """Return whether a peer's table lists this node's disk, and its log agrees with ours."""
+        own_disk = hello.members.get(self._shared.name)
+        is_listed = self._membership.hello().is_disk(own_disk)
+        return is_listed and not self._membership.committed_history.differs(hello)
