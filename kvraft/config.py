@@ -382,10 +382,29 @@ def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
         if setting.variable in environment and name != "config":
             given[name] = environment[setting.variable]
     if "restore" in flags:
-        # The --restore flag overrides a `rejoin` setting from the file or the environment.
-        given.pop("rejoin", None)
+        given = _for_restore(given, flags)
     given |= {name: value for name, value in flags.items() if name != "config"}
     return _build({name: _plain(SETTINGS[name], value) for name, value in given.items()})
+
+
+def _for_restore(given: Values, flags: Values) -> dict[str, Any]:
+    """Drop the settings of the old cluster that the --restore flag and its member list override.
+
+    A node that is restored with --single keeps its peer listener, so that members of the old
+    cluster can still dial it, and delay the restore.
+    """
+    dropped, kept = {"rejoin"}, {}
+    is_single = bool(_value(flags, "single"))
+    if is_single or "peers" in flags or given.get("peers"):
+        dropped.add("join")
+    if "peers" in flags:
+        dropped.add("single")
+    if is_single and given.get("peers"):
+        dropped.add("peers")
+        old = {name: _plain(SETTINGS[name], value) for name, value in {**given, **flags}.items()}
+        if own := _value(old, "peers").get(_value({"name": SINGLE_NAME, **old}, "name")):
+            kept = dict.fromkeys(("peer_listen", "peer_advertise"), str(own))
+    return kept | {name: value for name, value in given.items() if name not in dropped}
 
 
 def are_piped(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> bool:
@@ -633,9 +652,10 @@ def _join_mode(
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
+        hint = ". To override a `join` setting, pass --restore with --peers or --single as flags"
         raise ConfigError(
             f"--join and {other} conflict: a node either joins an existing cluster or bootstraps a "
-            "new one"
+            f"new one{hint if restore else ''}"
         )
     if join is not None:
         join = _other_members(join, own)

@@ -171,7 +171,7 @@ class Code(Enum):
     LISTENING_FOR_MEMBERS = "the node first waits briefly for members of an existing cluster"
     """An empty or restored node delays its bootstrap, in case it belongs to a running cluster."""
     NOT_LISTED = (
-        "{node} has no data, and {peer} does not list it as a member",
+        "{node} is waiting, because {peer} does not list it as a member",
         "if {node} was removed, stop it, or add it again with `kvraft member add "
         "{node}={address}`; otherwise give all nodes the same --peers",
     )

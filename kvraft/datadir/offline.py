@@ -5,7 +5,7 @@ then includes every acknowledged write, and possibly some unacknowledged writes.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 
 from kvraft.consensus.interface import ApplyError
@@ -23,8 +23,10 @@ from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import load_state, open_contents, open_idle
 from kvraft.datadir.salvage import salvage
+from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedFile, StorageError, WrongDirectory
+from kvraft.storage.node_metadata import may_have_voted, read_metadata
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
@@ -84,6 +86,38 @@ def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) 
         except StorageError:
             raise damage from None
         return replace(stored, doubts=(damage.fact, *stored.doubts))
+
+
+def outdated(disk: Disk, paths: Sequence[str]) -> list[str]:
+    """Return why each directory lacks its cluster's newest writes, unless one of them is current.
+
+    Outdated directories do no harm beside a current one, because the newest log is used.
+    """
+    reasons = {path: _why_outdated(disk, path) for path in paths}
+    if any(why is None and _has_joined(disk, path) for path, why in reasons.items()):
+        return []
+    return [f"{path}: {why}" for path, why in reasons.items() if why]
+
+
+def _why_outdated(disk: Disk, path: str) -> str | None:
+    if not disk.exists(path):
+        return None
+    with suppress(StorageError):  # damage is reported when the data is read
+        if read_metadata(disk, path).is_removed:
+            return "its node was removed from the cluster, and has received no writes since"
+    with suppress(StorageError):
+        identity = identity_of(disk, path)
+        if identity.rejoining and identity.cluster_id and not folders_set_aside(disk, path):
+            return "its node had not finished copying the cluster's data"
+    return None
+
+
+def _has_joined(disk: Disk, path: str) -> bool:
+    """Return whether a directory has a cluster's data, or had it before it was damaged."""
+    try:
+        return bool(identity_of(disk, path).cluster_id or folders_set_aside(disk, path))
+    except StorageError:
+        return disk.exists(path) and may_have_voted(disk, path)
 
 
 def _end_of(snapshot: SnapshotFile | None) -> tuple[int, int]:

@@ -204,6 +204,8 @@ def resume(path: str) -> str:
     """
     with closing(open_idle(OsDisk(), path, "there is nothing to resume")) as directory:
         metadata = directory.facts.metadata
+        if metadata.is_removed:
+            refuse_stopped(directory)
         if not metadata.stopped:
             name = directory.identity.node_name
             raise WrongDirectory(f"{path}: there is nothing to resume, as {name} did not halt")

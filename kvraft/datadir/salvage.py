@@ -144,6 +144,14 @@ def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
     return Salvaged(newest, entries, _doubts(logs, base.log_index + len(entries)))
 
 
+def members_with_data(disk: Disk, path: str) -> set[str]:
+    """Return the members with a registered disk, according to the intact records of a log."""
+    with closing(DamagedDirectory(disk, path)) as directory:
+        records = good_records(disk, directory.wal_path, directory.disk_id)
+        tables = [each for each in records if each.kind == MEMBERS]
+    return {*replay(tables[-1:]).members.disks}
+
+
 def _require_one_cluster(ids: Iterable[int]) -> None:
     if len(set(ids) - {0}) > 1:
         raise WrongDirectory("these directories belong to different clusters")

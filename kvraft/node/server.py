@@ -25,7 +25,7 @@ from kvraft.api.services import Services
 from kvraft.config import ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, NotHandedOver, Role
-from kvraft.consensus.log.journal import JournalError, NodeDisk
+from kvraft.consensus.log.journal import JournalError, NodeDisk, RecordError
 from kvraft.consensus.log.syncobj import UntestedLibraryError
 from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.settings import Flow, Timing
@@ -36,6 +36,7 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, metadata_of
+from kvraft.datadir.salvage import members_with_data
 from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
@@ -50,6 +51,7 @@ from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_fre
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
+from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import (
     REJOIN_TAG,
     AdvisedError,
@@ -504,6 +506,19 @@ def _is_alone(config: ServerConfig) -> bool:
     return members.keys() == {config.name} if members and config.peer_listen else config.is_single
 
 
+def _has_only_copy(config: ServerConfig) -> bool:
+    """Return whether no other member has data, even if the node metadata cannot show that.
+
+    The metadata may itself be damaged, or may list learners that never started.
+    """
+    if _is_alone(config):
+        return True
+    try:
+        return members_with_data(OsDisk(), str(config.data_dir)) == {config.name}
+    except (StorageError, RecordError):
+        return False
+
+
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:
     """Move damaged data aside if the node can safely rejoin its cluster; otherwise re-raise."""
     if not error.needs_rejoin or not config.rejoin or _is_alone(config):
@@ -539,7 +554,8 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     except CANNOT_START as error:
         reason = f"{error}{owner_advice(error, config.data_dir)}"
         if isinstance(error, AdvisedError) and error.needs_rejoin:
-            reason = f"{error.fact}; {ONLY_COPY}" if _is_alone(config) else f"{reason} {REJOIN_TAG}"
+            is_last = _has_only_copy(config)
+            reason = f"{error.fact}; {ONLY_COPY}" if is_last else f"{reason} {REJOIN_TAG}"
         logger.critical("cannot start: %s", reason)
         return REMOVED_STATUS if isinstance(error, Removed) else 1
     return 0

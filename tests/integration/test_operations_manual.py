@@ -450,6 +450,7 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
     until(lambda: "n1 is waiting, because" in site.run("kvraft status")[1], LIMIT_S)
+    assert "kvraft bootstrap" not in site.run("kvraft status")[1]
     status, told = site.run(BEGIN_FIRST)
     assert (status, "a cluster that does not include n1" in told) == (1, True), told
     site.stop("2", signal.SIGKILL)

@@ -10,7 +10,9 @@ import pytest
 from kvraft.config import ConfigError, load
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.transport.framing import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
+from kvraft.datadir.offline import outdated
 from kvraft.datadir.open_disk import open_disk
+from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import WrongDirectory
 from kvraft.storage.node_metadata import NodeMetadata
 
@@ -88,6 +90,41 @@ def test_what_a_rejoining_node_has_received_so_far_is_refused(tmp_path):
 
     with pytest.raises(WrongDirectory, match="was rejoining a larger cluster"):
         open_disk(load(["--single", *where], {}))
+
+
+@pytest.mark.parametrize(
+    ("old", "words", "members"),
+    [
+        ({"KVRAFT_JOIN": "h:9"}, THREE[2:], {"n1", "n2", "n3"}),
+        ({"KVRAFT_SINGLE": "true"}, THREE[2:], {"n1", "n2", "n3"}),
+        ({"KVRAFT_JOIN": "h:9", "KVRAFT_PEERS": THREE[3]}, [], {"n1", "n2", "n3"}),
+        ({"KVRAFT_JOIN": "h:9", "KVRAFT_PEER_LISTEN": "127.0.0.1:1"}, ["--single"], set()),
+        ({"KVRAFT_PEERS": THREE[3], "KVRAFT_REJOIN": "true"}, ["--single"], set()),
+    ],
+)
+def test_a_restore_overrides_the_old_members_and_keeps_the_peer_listener(old, words, members):
+    words = ["--name", "n1", "--data-dir", "d", "--restore", "f", *words]
+    config = load(words, {"KVRAFT_PEER_LISTEN": "127.0.0.1:1", **old} if members else old)
+
+    assert (set(config.peers), config.join, config.rejoin) == (members, None, None)
+    assert str(config.peer_listen) == str(config.peer_advertise) == "127.0.0.1:1"
+
+
+def test_a_restore_does_not_guess_the_members_of_a_node_that_had_joined():
+    old = {"KVRAFT_JOIN": "h:9", "KVRAFT_PEER_LISTEN": "127.0.0.1:1"}
+    with pytest.raises(ConfigError, match="pass --restore with --peers or --single"):
+        load(["--name", "n4", "--data-dir", "d", "--restore", "f"], old)
+
+
+def test_an_unfinished_copy_is_outdated_unless_a_current_directory_is_read_too(tmp_path):
+    paths = {name: str(tmp_path / name) for name in ("copying", "empty", "current")}
+    for name, path in paths.items():
+        with closing(open_disk(load([*THREE, "--data-dir", path], {}))) as opened:
+            opened.save_identity(0 if name == "empty" else 5, rejoining=name != "current")
+
+    (reason,) = outdated(OsDisk(), [paths["copying"], paths["empty"]])
+    assert reason.startswith(f"{paths['copying']}: its node had not finished copying")
+    assert outdated(OsDisk(), [*paths.values()]) == []
 
 
 def seven(length):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.exit_status import tell
 
 if TYPE_CHECKING:
     from kvraft.datadir.offline import StoredState
@@ -35,17 +36,26 @@ ANOTHER = (
     "read another node's directory, or combine several directories in a backup: kvraft snapshot "
     "save --data-dir A --data-dir B FILE"
 )
+OUTDATED = (
+    "a backup would lack acknowledged writes: back up a current member instead, or pass "
+    "--allow-outdated if no newer copy exists"
+)
 
 
 def read_directories(
-    data_dirs: Sequence[Path], before: int | None = None, *, only_whole: bool = False
+    data_dirs: Sequence[Path],
+    before: int | None = None,
+    *,
+    only_whole: bool = False,
+    allow_outdated: bool = False,
 ) -> "StoredState":
     """Return the key-value state stored in the given data directories, or raise BadParameter.
 
-    With `only_whole`, only the first directory is read, and any damage to it is an error.
+    With `only_whole`, only the first directory is read, and any damage to it is an error. With
+    `allow_outdated`, a directory that is known to lack newer writes causes only a warning.
     """
     from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - server code
-    from kvraft.datadir.offline import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
+    from kvraft.datadir import offline  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import AdvisedError  # noqa: PLC0415
 
@@ -53,9 +63,14 @@ def read_directories(
     if len({each.resolve() for each in data_dirs}) < len(paths):
         raise typer.BadParameter("a directory is given twice", param_hint="'--data-dir'")
     try:
+        reasons = offline.outdated(OsDisk(), paths)
+        if reasons and not allow_outdated:
+            raise typer.BadParameter("; ".join([*reasons, OUTDATED]), param_hint="'--data-dir'")
+        for reason in reasons:
+            tell(f"warning: {reason}")
         if only_whole:
-            return stored_state(OsDisk(), paths[0], before)
-        return salvaged_state(OsDisk(), paths, before)
+            return offline.stored_state(OsDisk(), paths[0], before)
+        return offline.salvaged_state(OsDisk(), paths, before)
     except ApplyError as error:
         save = "kvraft snapshot save" + "".join(
             f" --data-dir {shlex.quote(each)}" for each in paths
@@ -65,7 +80,7 @@ def read_directories(
             f"{save} --before {error.index} FILE"
         )
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
-    except CANNOT_READ as error:
+    except offline.CANNOT_READ as error:
         if isinstance(error, AdvisedError) and error.needs_rejoin:
             error.advice = ANOTHER
         raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error

@@ -61,7 +61,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 def _stored_hash(data_dir: Path) -> StateHash:
     from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - server code
 
-    stored = read_directories([data_dir], only_whole=True)
+    stored = read_directories([data_dir], only_whole=True, allow_outdated=True)
     machine = stored.machine
     *_, digest = steps(machine.freeze())
     assert digest is not None, "the digest comes last"

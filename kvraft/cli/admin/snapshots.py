@@ -66,6 +66,13 @@ def save(
             min=1,
         ),
     ] = None,
+    allow_outdated: Annotated[
+        bool,
+        typer.Option(
+            "--allow-outdated",
+            help="With --data-dir: accept a node that was removed or had not finished joining.",
+        ),
+    ] = False,
 ) -> None:
     """Back up the current state to a file, for `kvraft serve --restore`.
 
@@ -74,9 +81,10 @@ def save(
     """
     with spinner("saving a snapshot ..."):
         if data_dirs:
-            info = _salvage(data_dirs, before, file)
-        elif before is not None:
-            raise typer.BadParameter("this option needs --data-dir", param_hint="'--before'")
+            info = _salvage(data_dirs, before, file, allow_outdated=allow_outdated)
+        elif before is not None or allow_outdated:
+            option = "'--allow-outdated'" if before is None else "'--before'"
+            raise typer.BadParameter("this option needs --data-dir", param_hint=option)
         else:
             info = _ask(settings, file, serializable=serializable)
     size, revision = info.size_bytes, info.revision
@@ -150,12 +158,14 @@ def _require_majority(kv: "Client") -> None:
         raise
 
 
-def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
+def _salvage(
+    data_dirs: list[Path], before: int | None, file: "Path | BinaryIO", *, allow_outdated: bool
+) -> SnapshotInfo:
     """Write a backup from the data directories of stopped nodes, and warn about missing data."""
     from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - server code
     from kvraft_client.environment import target_of  # noqa: PLC0415
 
-    stored = read_directories(data_dirs, before)
+    stored = read_directories(data_dirs, before, allow_outdated=allow_outdated)
     target = target_of(file)
     try:
         for part in as_backup(stored):

@@ -14,6 +14,7 @@ from kvraft.cli.ui.output import output_width, print_json, print_table
 from kvraft.cli.ui.reachability import absence_of
 from kvraft.cli.ui.table import width_of, widths_of
 from kvraft.formats.printable import printable
+from kvraft.problems import Code
 from kvraft_client.values import NodeStatus
 
 COLUMNS = (
@@ -121,7 +122,7 @@ def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
 
     The warnings of an unreachable node are taken from the status responses of its peers.
     """
-    said = [(node.name or node.endpoint, node.problems) for node in nodes]
+    said = [(node.name or node.endpoint, _problems_of(node, nodes)) for node in nodes]
     answered = {node.name for node in nodes}
     peers = {peer.name: peer for node in nodes for peer in node.peers if peer.connected}
     said += [(name, peer.problems) for name, peer in peers.items() if name not in answered]
@@ -132,6 +133,15 @@ def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
     for problem, names in found.items():
         is_named = not set(names).isdisjoint(re.findall(r"[\w.-]+", problem))
         yield problem if is_named else f"{', '.join(names)}: {problem}"
+
+
+def _problems_of(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Sequence[str]:
+    """Return a node's warnings, without the advice to bootstrap beside an existing cluster."""
+    member = members_told(each for each in nodes if each.cluster_id)
+    is_empty = any(each.code == Code.DIRECTORY_EMPTY.name for each in node.warnings)
+    if member is None or not is_empty or node.name in (*member.voters, *member.learners):
+        return node.problems
+    return [str(Code.NOT_LISTED.of(node=node.name, peer=member.name, address="HOST:PORT"))]
 
 
 def warn(problems: Iterable[str]) -> None:

@@ -18,7 +18,7 @@ from kvraft.cli.admin.status import named_problems, print_nodes
 from kvraft.cli.ui.arguments import names_in
 from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
-from kvraft_client.values import NodeStatus, PeerStatus
+from kvraft_client.values import NodeStatus, NodeWarning, PeerStatus
 
 
 def test_leases_as_json(kvraft, node):
@@ -177,6 +177,21 @@ def test_the_others_tell_what_is_wrong_with_a_node_that_no_client_reaches():
         NodeStatus("10.0.0.2:4379", name="n2", peers=heard),
     ]
     assert [*named_problems(nodes)] == [f"n1: {lost}"]
+
+
+def test_an_empty_node_that_is_not_a_member_is_not_advised_to_bootstrap():
+    def empty(name):
+        problem = Code.DIRECTORY_EMPTY.of(node=name, detail="")
+        warning = NodeWarning(problem.code.name, problem.fact, problem.advice)
+        return NodeStatus("h:1", name=name, problems=(str(problem),), warnings=(warning,))
+
+    member = NodeStatus("h:2", name="n2", cluster_id=7, voters=("n2", "n3", "n4"))
+
+    (alone,) = named_problems([empty("n1")])
+    (beside,) = named_problems([empty("n1"), member])
+    assert "kvraft bootstrap" in alone
+    assert "kvraft bootstrap" not in beside
+    assert "n2 does not list it as a member" in beside
 
 
 def test_status_of_a_node_that_does_not_tell_its_room(kvraft):
