@@ -18,6 +18,7 @@ COPY_ADVICE: Final = (
     "to copy a cluster, save a backup (`kvraft snapshot save`) and start the new nodes on empty "
     "directories with --restore"
 )
+DNS_CACHE: Final = "DNS can return an outdated answer from its cache, in Kubernetes for 30 s"
 _REJOIN = "start it with --rejoin on an empty directory"
 _RESTORE = (
     "save the data with `kvraft snapshot save --data-dir` and start all nodes on empty directories "
@@ -234,11 +235,16 @@ class Code(Enum):
     """A node has lost contact with the leader or with a majority, and rejects requests."""
     PEER_UNREACHABLE = "cannot reach {peer} at {address}: {detail}"
     """A node has been unable to connect to a peer for several seconds."""
+    HOST_UNRESOLVED = (
+        "cannot reach {peer} at {address}, because that host name does not resolve: {detail}",
+        f"if {{peer}} has just started, wait: {DNS_CACHE}. Otherwise start it, or correct the name",
+    )
+    """The host name of a peer does not resolve. DNS may have cached that the name did not exist."""
     ONE_WAY_CONNECTION = (
         "{node} can connect to some members ({peers}), but they do not connect back: either they "
         "have a wrong address for {node}{detail}, or the network drops their packets",
         "check the logs of those members, `kvraft member list`, and --peer-advertise of {node}. If "
-        "the IP address of {node} has just changed, wait until their cached DNS answers expire",
+        f"{{node}} has a new IP address, wait: {DNS_CACHE}",
     )
     """A node can connect to a peer, but that peer does not connect back."""
     PEER_PORT_LOOPBACK = (

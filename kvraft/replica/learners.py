@@ -13,7 +13,7 @@ NOT_THERE: Final = "start it with --join if it is not running, and otherwise see
 
 def unreached(problem: Problem) -> str | None:
     """Return the peer to which a warning says that this node cannot connect, or None."""
-    is_dial = problem.code is Code.PEER_UNREACHABLE
+    is_dial = problem.code in (Code.PEER_UNREACHABLE, Code.HOST_UNRESOLVED)
     return problem.fields.get("peer" if is_dial else "refused_by")
 
 

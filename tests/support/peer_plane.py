@@ -22,6 +22,8 @@ class Recorder:
         self.name = name
         self.cluster_id = cluster_id
         self.boot_id = boot_id
+        self.announces: dict[str, object] = {}
+        """Further fields of this node's handshake."""
         self.events: list[tuple] = []
         self.messages: list[tuple[str, bytes]] = []
         self.lines: list[str] = []
@@ -49,6 +51,7 @@ class Recorder:
             protocol_max=1,
             command_version=1,
             endpoint="",
+            **self.announces,
         )
 
     def check_hello(self, hello: Hello) -> Problem | None:

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from kvraft.cli.admin.dns_wait import bootstrap_after_dns
 from kvraft.cli.admin.offline import DataDir, read_directories
 from kvraft.cli.admin.status import require_answer, warn
 from kvraft.cli.ui.arguments import names_in, path_of
@@ -103,10 +104,12 @@ def bootstrap(
     Send the command to a node that `kvraft status` shows as waiting. The node refuses if a
     reachable member has data, or if a member is absent and not listed in --without. Absent members
     can join later with an empty data directory. `kvraft begin` is an alias.
+
+    While a member's host name does not resolve, the command waits for up to 60 seconds.
     """
     with settings.client() as kv:
-        _refuse_second_store(kv.status())
-        kv.begin_cluster(without=names_in(without or ()), timeout=settings.timeout)
+        _refuse_second_store(statuses := kv.status())
+        bootstrap_after_dns(kv, statuses, names_in(without or ()), timeout=settings.timeout)
     print_done(
         settings,
         "bootstrapping a new cluster, which is empty unless its nodes were restored from a backup",

@@ -85,7 +85,8 @@ class Diagnostics:
         peers = ", ".join(self._links.one_way(self._shared.runtime.now() - for_ms / 1000))
         if not peers:
             return []
-        by_the_log = self._hello().is_configured or self._local.identity.addresses.join
+        hellos = (self._hello(), *self._links.seen())
+        by_the_log = any(it.is_configured for it in hellos) or self._local.identity.addresses.join
         where = "" if by_the_log else " in --peers"
         return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
 
@@ -108,7 +109,7 @@ class Diagnostics:
         missing = ", ".join(peer for peer in self._shared.peers if not self._links[peer].up)
         if facts.is_uninitialized and leader is None and not with_data:
             absent = f"; not connected yet: {missing}" if missing else ""
-            return [Code.DIRECTORY_EMPTY.of(node=mine.name, detail=absent)]
+            return [Code.DIRECTORY_EMPTY.of(node=mine.name, detail=absent), *self._one_way()]
         doing = "joining" if mine.is_learner else "rejoining"
         joining = Code.JOINING.of(
             node=mine.name, detail=doing, leader=leader or "none", absent=missing or "nobody"

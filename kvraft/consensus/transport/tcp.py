@@ -6,6 +6,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from ipaddress import ip_address
 
 from kvraft.consensus.interface import (
     ANY_MEMBER,
@@ -35,9 +36,10 @@ from kvraft.consensus.transport.framing import (
     tune,
     uses_tls,
 )
+from kvraft.consensus.transport.lookup import Lookup
 from kvraft.consensus.transport.rebind import ListenerRebinder
 from kvraft.net.listener import Listener
-from kvraft.problems import Code, Problem
+from kvraft.problems import DNS_CACHE, Code, Problem
 
 # -- Inbound: a connection that a peer dialled
 
@@ -76,6 +78,12 @@ class InboundConnection(asyncio.Protocol):
             return self.hello.name
         name = self._transport.get_extra_info("peername") if self._transport else None
         return f"an unknown host at {Address(*name[:2])}" if name else "an unknown host"
+
+    @property
+    def source(self) -> str:
+        """The IP address from which the peer has connected; empty if unknown."""
+        name = self._transport.get_extra_info("peername") if self._transport else None
+        return str(getattr(ip_address(name[0]), "ipv4_mapped", None) or name[0]) if name else ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -362,62 +370,22 @@ class OutboundConnection(asyncio.Protocol):
         self._transport.write(data)
 
 
-# -- Name resolution
-# Addresses are cached, so that a dead or slow DNS server does not disconnect the nodes. A resolver
-# tries the next DNS server only after 5 s, which is far longer than the dial timeout.
-
-
-class Lookup:
-    """Resolves and caches a peer's IP addresses; the last working address comes first."""
-
-    def __init__(self, at: Address, patience_ms: int) -> None:
-        """If a DNS lookup takes longer than `patience_ms`, the cached addresses are used."""
-        self._at = at
-        self._patience_s = patience_ms / 1_000
-        self._known: Sequence[Address] = ()
-        self._asking: asyncio.Task[None] | None = None
-        self._is_name = at.is_named
-
-    async def addresses(self) -> Sequence[Address]:
-        """Return the addresses to dial, in order; raise OSError if the name has never resolved."""
-        if not self._is_name:
-            return [self._at]
-        if self._asking is None:  # one lookup at a time, because each lookup blocks a thread
-            self._asking = asyncio.create_task(self._ask(), name=f"look up {self._at.host}")
-        asking = self._asking
-        await asyncio.wait([asking], timeout=self._patience_s if self._known else None)
-        if asking.done():
-            self._asking = None
-            error = asking.exception()
-            if error is not None and not self._known:
-                raise error
-        return self._known
-
-    def failed(self) -> None:
-        """Move the first address to the end of the list, because dialling it has failed."""
-        self._known = [*self._known[1:], *self._known[:1]]
-
-    def close(self) -> None:
-        """Cancel the pending DNS lookup."""
-        if self._asking is not None:
-            self._asking.cancel()
-
-    async def _ask(self) -> None:
-        infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
-        found = dict.fromkeys(Address(*info[4][:2]) for info in infos)
-        # DNS shuffles its results. Put new addresses first, and keep the order of the known ones.
-        rank = {address: place for place, address in enumerate(self._known)}
-        self._known = sorted(found, key=lambda address: rank.get(address, -1))
-
-
 # -- Accepting connections
 
 
 class Acceptor:
     """Accepts connections, limits pending handshakes, and keeps each peer's newest connection."""
 
-    def __init__(self, plane: Plane, at: Address, sockets: list[socket.socket]) -> None:
+    def __init__(
+        self,
+        plane: Plane,
+        at: Address,
+        sockets: list[socket.socket],
+        dialled_from: Callable[[Hello, str], None],
+    ) -> None:
+        """`dialled_from` is called with each accepted handshake and its source IP address."""
         self._plane = plane
+        self._dialled_from = dialled_from
         # Connections that have not sent their handshake yet, in order of arrival.
         self._strangers: dict[asyncio.Task[None], InboundConnection] = {}
         # Sockets that were accepted, but whose handshake task has not started yet.
@@ -519,6 +487,7 @@ class Acceptor:
         self._plane.boot_seen(hello.name, hello.boot_id)
         self._inbound[hello.name] = connection
         self._plane.consensus.on_inbound_up(hello.name, hello)
+        self._dialled_from(hello, connection.source)
 
     def _lost(self, connection: InboundConnection) -> None:
         if self._inbound.get(connection.peer) is connection:
@@ -539,6 +508,8 @@ class Dialer:
         self._urgent = asyncio.Event()
         self._without_tls: set[Address] = set()
         """The addresses at which to dial this peer without TLS, while TLS is optional."""
+        self._source: tuple[Address, str] | None = None
+        """The peer's address, and an IP address to try once in place of its host name."""
         self.connection: OutboundConnection | None = None
         self.failure: Problem | None = None
         """Why the last connection attempt failed; None if it succeeded or the peer refused it."""
@@ -552,6 +523,16 @@ class Dialer:
     def move(self, address: Address) -> None:
         """Use a different address from the next dial on."""
         self._next_address = address
+
+    def try_source(self, announced: str, source: str) -> None:
+        """Dial the IP address from which the peer has connected, if its host name leads elsewhere.
+
+        DNS caches can return the old IP address of a replaced container for many seconds. The
+        TLS and handshake checks are the same as for a resolved address.
+        """
+        at, is_up = self._next_address, self.connection is not None and self.connection.up
+        if source and at.is_named and announced == str(at) and not is_up:
+            self._source = at, source
 
     def abort(self) -> None:
         """Stop dialling and close the connection. Consensus is notified asynchronously."""
@@ -584,7 +565,7 @@ class Dialer:
             self.connection = connection
             failure = await self._dial(connection)
             if failure is None:
-                self.failure = None
+                self.failure = self._source = None
                 up_at = now()
                 # Shield the future from cancellation, because `close` waits for it too.
                 await asyncio.shield(connection.lost)
@@ -603,7 +584,7 @@ class Dialer:
         awaited = "DNS response"
         try:
             async with asyncio.timeout(limit_ms / 1_000):
-                addresses = await self._lookup.addresses()
+                addresses = self._take_source() or await self._lookup.addresses()
                 awaited = "handshake response"
                 await self._connect(connection, addresses)
                 return await asyncio.shield(connection.handshake)
@@ -612,6 +593,11 @@ class Dialer:
         except OSError as error:
             connection.abort(cause(error))
         return connection.handshake.result()  # the failure, or None if the handshake just succeeded
+
+    def _take_source(self) -> list[Address]:
+        (at, source), self._source = self._source or (None, ""), None
+        is_new = at == self._address and source not in self._lookup.hosts
+        return [Address(source, self._address.port)] if is_new else []
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:
         contexts = None if self._address in self._without_tls else self._plane.tls
@@ -636,16 +622,24 @@ class Dialer:
         self._lookup.failed()
         if not self.failure:
             self.failing_since = asyncio.get_running_loop().time()
-        why = failure.reason
-        if self._peer == ANY_MEMBER:
-            why += " (--join must name a member's peer port, with TLS on both sides or on none)"
-        problem = Code.PEER_UNREACHABLE.of(peer=self._peer, address=self._address, detail=why)
+        problem = self._problem(failure)
         self.failure = problem if failure.by_peer is None else None
         if not failure.refused:  # a refusal has already been logged
             if self._plane.tls_optional:  # alternate between TLS and plain TCP at this address
                 self._without_tls ^= {self._address}
             self._plane.events.say(f"unreachable {self._peer}", str(problem))
         self._plane.consensus.on_dial_failed(self._peer, str(self._address), failure.by_peer)
+
+    def _problem(self, failure: DialFailure) -> Problem:
+        why, at = failure.reason, self._address
+        if self._lookup.is_unresolved and not failure.refused:
+            return Code.HOST_UNRESOLVED.of(peer=self._peer, address=at, detail=why)
+        if self._peer == ANY_MEMBER:
+            why += " (--join must name a member's peer port, with TLS on both sides or on none)"
+        remote = [host for host in self._lookup.hosts if not ip_address(host).is_loopback]
+        if remote and not failure.refused:
+            why += f" ({at.host} last resolved to {', '.join(sorted(remote))}; {DNS_CACHE})"
+        return Code.PEER_UNREACHABLE.of(peer=self._peer, address=at, detail=why)
 
     async def _pause(self, pause_ms: int) -> None:
         pause_ms += int(pause_ms * random.random() / 2)
@@ -711,7 +705,7 @@ class PeerTransport:
             tls_optional=self._tls_optional,
         )
         self._plane = plane
-        self._acceptor = Acceptor(plane, self._listen_on, sockets)
+        self._acceptor = Acceptor(plane, self._listen_on, sockets, self._dialled_from)
         self._dialers = {name: Dialer(plane, name, at) for name, at in self._addresses.items()}
 
     async def close(self) -> None:
@@ -726,10 +720,17 @@ class PeerTransport:
         return self._plane.counters if self._plane else dict.fromkeys(COUNTERS, 0)
 
     def failures(self) -> list[Problem]:
-        """Return a warning for each peer that has been unreachable for several seconds."""
+        """Return a warning for each peer that has been unreachable for several seconds.
+
+        A host name that does not resolve is reported at once, so that `kvraft bootstrap` can wait.
+        """
         before = asyncio.get_running_loop().time() - self._timing.rejoin_report_ms / 1_000
-        dialers = self._dialers.values()
-        return [each.failure for each in dialers if each.failure and each.failing_since <= before]
+        return [
+            each.failure
+            for each in self._dialers.values()
+            if each.failure
+            and (each.failing_since <= before or each.failure.code is Code.HOST_UNRESOLVED)
+        ]
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
         """Queue a message; return False if the outbound connection is down or its queue is full.
@@ -784,6 +785,17 @@ class PeerTransport:
         inbound = self._acceptor.connection(peer) if self._acceptor else None
         if inbound is not None:
             inbound.abort()
+
+    def _dialled_from(self, hello: Hello, source: str) -> None:
+        """Offer a member's source address to its dialer, if the member has its recorded disk.
+
+        Any other process must be found through DNS, or it could take a stopped member's place.
+        """
+        assert self._plane is not None
+        own = self._plane.consensus.hello()
+        is_member = hello.cluster_id == own.cluster_id != 0
+        if is_member and hello.is_disk(own.members.get(hello.name)) and hello.name in self._dialers:
+            self._dialers[hello.name].try_source(hello.address, source)
 
     def _boot_seen(self, peer: str, boot_id: int) -> None:
         """Close the old connections to a peer that has restarted, as shown by its new boot ID.

@@ -10,6 +10,7 @@ from peer_plane import free_addresses, make, running
 from kvraft.consensus.settings import Timing
 from kvraft.consensus.transport import rebind
 from kvraft.consensus.transport.framing import Address
+from kvraft.problems import DNS_CACHE, Code
 
 pytestmark = pytest.mark.asyncio
 
@@ -121,6 +122,45 @@ async def test_a_name_that_moves_is_followed(monkeypatch):
         a.transport.reset("b", "a test")
         await a.saw.until(lambda: a.saw.count("out up", "b") == 2)
         assert names.asked > asked
+
+
+async def test_a_name_that_does_not_resolve_is_reported_at_once_with_the_dns_cache(monkeypatch):
+    async with by_name(monkeypatch, hosts=()) as (a, _, names):
+        await a.saw.until(lambda: a.saw.count("dial failed", "b"))
+        (failure,) = a.transport.failures()
+        assert (failure.code, failure.fields["peer"]) == (Code.HOST_UNRESOLVED, "b")
+        assert DNS_CACHE in a.saw.lines[0]
+        names.hosts = ["127.0.0.1"]
+        await a.saw.until(lambda: a.saw.count("out up", "b"))
+
+
+def replaced_container(monkeypatch, *, recorded_disk=1, announced="b.example"):
+    """Return a and b. The name of b still resolves to an address at which nothing listens."""
+    Names(asyncio.get_running_loop(), monkeypatch).hosts = ["127.0.0.2"]
+    a_at, b_at = free_addresses(2)
+    named = Address("b.example", b_at.port)
+    a = make("a", {"a": a_at, "b": named}, timing=Timing(handshake_ms=60_000))
+    b = make("b", {"a": a_at, "b": b_at}, timing=Timing(handshake_ms=60_000))
+    a.saw.announces = {"members": {"b": recorded_disk}}
+    b.saw.announces = {"address": f"{announced}:{b_at.port}"}
+    return a, b
+
+
+async def test_a_member_with_an_outdated_name_is_dialled_at_its_source_address(monkeypatch):
+    a, b = replaced_container(monkeypatch)
+    async with running(a, b):
+        await a.saw.until_up("b")
+        assert a.saw.reached_at == {"b": f"b.example:{b.transport.address.port}"}
+
+
+@pytest.mark.parametrize("other", [{"recorded_disk": 2}, {"announced": "clone.example"}])
+async def test_no_other_process_is_dialled_at_its_source_address(monkeypatch, other):
+    a, b = replaced_container(monkeypatch, **other)
+    async with running(a, b):
+        await a.saw.until(lambda: a.saw.count("in up", "b"))
+        failures = a.saw.count("dial failed", "b")
+        await a.saw.until(lambda: a.saw.count("dial failed", "b") > failures + 2)
+        assert a.saw.count("out up", "b") == 0
 
 
 def listening_by_name(monkeypatch):
