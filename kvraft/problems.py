@@ -186,6 +186,13 @@ class Code(Enum):
         "members that are not connected: {absent}"
     )
     """A node with a new disk waits for the leader to register that disk, and cannot vote yet."""
+    MOVE_UNCONFIRMED = (
+        "{node} runs on a copy of its data directory, and does not vote until a quorum of the "
+        "other voters has recorded the move",
+        "start the other members. If they cannot form a quorum without {node}, delete the "
+        "directory that was copied, and run `kvraft member confirm-move {node}`",
+    )
+    """A node has started on a copied data directory, and its new disk ID is not registered yet."""
     DATA_IN_MINORITY = (
         "the members that have data ({members}) are not a majority",
         f"mount the volumes of the other members, or {_RESTORE}",

@@ -292,6 +292,19 @@ class ClusterService:
             )
         return self._with_header(cluster_pb2.BeginResponse())
 
+    async def ConfirmMove(
+        self, request: cluster_pb2.ConfirmMoveRequest, context: RequestContext
+    ) -> cluster_pb2.ConfirmMoveResponse:
+        """Let this node vote although it runs on a copy of its data directory."""
+        del context
+        node, name = self._node, shown(request.name.encode())
+        is_meant = request.name == node.name
+        refusal = node.consensus.confirm_move() if is_meant else f"this node is {node.name}"
+        if refusal is not None:
+            text = f"cannot confirm the move of {name}: {refusal}"
+            raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
+        return self._with_header(cluster_pb2.ConfirmMoveResponse())
+
     async def Limits(
         self, request: cluster_pb2.LimitsRequest, context: RequestContext
     ) -> cluster_pb2.LimitsResponse:

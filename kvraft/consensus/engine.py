@@ -128,6 +128,7 @@ class RaftEngine:
             shared.application.adopt(loading, index)
         while shared.syncobj.behind:
             shared.syncobj.tick()
+        self._membership.detect_move()
         self._could_vote = self._membership.permissions.may_vote
         self._peer_set.start()
         shared.disk.kick()
@@ -188,6 +189,10 @@ class RaftEngine:
     @entry_point
     def bootstrap(self, without: Collection[str]) -> str | None:
         return self._membership.bootstrap(without)
+
+    @entry_point
+    def confirm_move(self) -> str | None:
+        return self._membership.confirm_move()
 
     def known_peers(self) -> Mapping[str, Hello]:
         return {**self._links.hellos(), self._shared.name: self._membership.hello()}

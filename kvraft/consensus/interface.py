@@ -400,6 +400,9 @@ class Consensus(LinkListener, Protocol):
     def bootstrap(self, without: Collection[str]) -> str | None:
         """Bootstrap the cluster without waiting for the given members; return an error or None."""
 
+    def confirm_move(self) -> str | None:
+        """Let this node vote although it runs on a copied directory; return an error or None."""
+
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:

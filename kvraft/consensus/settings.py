@@ -211,6 +211,8 @@ class Switches:
     """If disabled, a second process that claims a live peer's node name replaces that peer."""
     renew_disks: bool = True
     """If disabled, the members keep their disk IDs even when a copy of a disk is found in use."""
+    detect_moves: bool = True
+    """If disabled, a node keeps its disk ID when it starts on a copy or at a new address."""
     know_successors: bool = True
     """If disabled, a peer's old disk ID is still accepted after the peer announced a new one."""
     compare_newer: bool = True

@@ -171,6 +171,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
                 "the disk of %s is full: deleted the reserve file so that the node can start", path
             )
             opened = open_contents(disk, directory)
+        directory.detect_copy()
         if config.restore is not None:
             restore(opened, str(config.restore))
         if not directory.ensure_ballast():

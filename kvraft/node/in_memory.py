@@ -142,6 +142,9 @@ class Log:
         del without
         return "a store in memory is already bootstrapped"
 
+    def confirm_move(self) -> None:
+        """Do nothing: a store in memory has no data directory."""
+
     def set_members(self, *_members: object) -> None:
         """Do nothing: the membership never changes."""
 

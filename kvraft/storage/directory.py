@@ -3,7 +3,7 @@
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
 from kvraft.storage.disk import TEMPORARY, Closeable, Disk
 from kvraft.storage.errors import (
@@ -15,9 +15,11 @@ from kvraft.storage.errors import (
     StorageError,
     WrongDirectory,
 )
+from kvraft.storage.location import LOCATION, Location
 from kvraft.storage.node_metadata import (
     METADATA_FILES,
     MetadataFiles,
+    Move,
     committed_index,
     read_metadata,
 )
@@ -39,7 +41,7 @@ _LOCK = "LOCK"
 _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
-_DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
+_DATA = (_IDENTITY, _CLUSTER, LOCATION, *METADATA_FILES, _WAL, _SNAPSHOTS)
 """The files to quarantine when the data is damaged. The identity file is moved first, so that no
 kvraft version can start on a partly moved directory.
 """
@@ -70,8 +72,9 @@ class DataDirectory:
         self.facts = MetadataFiles(disk, path, identity.disk_id)
         """The node metadata, commit index and term history files."""
         self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
-        self.small_files = (self._identity, self._cluster, *self.facts.files)
         self.wal_path = f"{path}/{_WAL}"
+        self._location = Location(disk, path, self.wal_path)
+        self.small_files = (self._identity, self._cluster, self._location.file, *self.facts.files)
         self.snapshot_path = f"{path}/{_SNAPSHOTS}"
         self.ballast_path = f"{path}/{_BALLAST}"
 
@@ -109,6 +112,13 @@ class DataDirectory:
         """Save the cluster name atomically and durably, if it has changed (blocking)."""
         if name != self.cluster_name:
             self._cluster.replace(name.encode())
+
+    def detect_copy(self) -> None:
+        """Record a move if this directory is a copy. Call this after the log has been opened."""
+        if self.identity.cluster_id and self._location.has_changed():
+            # Discard a pending disk ID, because the source directory has that ID too.
+            self.facts.save(replace(self.facts.metadata, move=Move.UNCONFIRMED, next_disk_id=0))
+        self._location.save()
 
     def require_in_place(self) -> None:
         """Raise WrongDirectory if the data directory has vanished or been swapped for another."""

@@ -8,11 +8,13 @@ import errno
 import fcntl
 import mmap
 import os
+import struct
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 
@@ -30,10 +32,20 @@ _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
 """The errno values with which a file system reports that it does not support directory fsync."""
+_GET_GENERATION = 0x80087601
+"""Linux's FS_IOC_GETVERSION request, which reads an inode's generation number."""
 CANNOT_SYNC_DIRECTORIES = (
     "this file system cannot make new files durable (typical of folders shared from Windows); "
     "use a local Linux disk, or a named volume in a container"
 )
+
+
+class FileId(NamedTuple):
+    """Identifies a file on its file system. A copy of the file has a different ID."""
+
+    inode: int
+    generation: int | None
+    """Tells apart files that have the same inode number; None if the file system has none."""
 
 
 class Closeable(Protocol):
@@ -76,6 +88,9 @@ class Disk(Reader, Protocol):
 
     def exists(self, path: str) -> bool:
         """Return whether a file or directory exists."""
+
+    def file_id(self, path: str) -> FileId:
+        """Return the ID of a file or directory, which survives renames, remounts and reboots."""
 
     def read_uncached(self, path: str, offset: int, size: int) -> bytes:
         """Like `read`, but bypass the page cache if the file system supports that."""
@@ -157,6 +172,14 @@ class OsDisk:
             except (FileNotFoundError, NotADirectoryError):
                 return False
             return True
+
+    def file_id(self, path: str) -> FileId:
+        with _explained("stat", path):
+            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                return FileId(os.fstat(fd).st_ino, _generation(fd))
+            finally:
+                os.close(fd)
 
     def size(self, path: str) -> int:
         with _explained("stat", path):
@@ -308,6 +331,13 @@ def _read_direct(path: str, offset: int, size: int) -> bytes:
             return memory[skipped : min(got, skipped + size)]
     finally:
         os.close(fd)
+
+
+def _generation(fd: int) -> int | None:
+    if sys.platform == "linux":
+        with suppress(OSError):  # many file systems, such as NFS and tmpfs, reject the request
+            return int(struct.unpack_from("I", fcntl.ioctl(fd, _GET_GENERATION, bytes(8)))[0])
+    return None
 
 
 def _syncs_nothing(error: BaseException | None) -> bool:

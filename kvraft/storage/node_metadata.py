@@ -6,6 +6,7 @@ These are three separate files. kvraft 0.1 ignores them, so a node can be downgr
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from enum import StrEnum
 from struct import Struct
 from typing import Final
 
@@ -31,6 +32,14 @@ CommitRecord = tuple[int, int, int]
 """A committed entry's index and term, and the node's current term when it saw the commit."""
 Start = tuple[int, int, int]
 """The start of a term: the index and term of its first entry, and a hash of the second entry."""
+
+
+class Move(StrEnum):
+    """The state of a node that has moved, until the cluster has registered its new disk ID."""
+
+    NONE = ""
+    UNCONFIRMED = "unconfirmed"  # the node runs on a copy, whose source may still exist
+    CONFIRMED = "confirmed"  # the node may vote while it waits
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +75,8 @@ class NodeMetadata:
     the node's own address matches its address in the cluster's member list.
     """
     is_removed: bool = False
+    move: str = Move.NONE
+    """A `Move` value. During a move, `next_disk_id` is the ID that this node wants to register."""
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:

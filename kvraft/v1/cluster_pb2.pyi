@@ -139,6 +139,18 @@ class BeginResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
+class ConfirmMoveRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class ConfirmMoveResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
 class LimitsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -105,6 +105,11 @@ class ClusterServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.BeginRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.BeginResponse.FromString,
                 _registered_method=True)
+        self.ConfirmMove = channel.unary_unary(
+                '/kvraft.v1.ClusterService/ConfirmMove',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveResponse.FromString,
+                _registered_method=True)
         self.Limits = channel.unary_unary(
                 '/kvraft.v1.ClusterService/Limits',
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.LimitsRequest.SerializeToString,
@@ -232,6 +237,14 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ConfirmMove(self, request, context):
+        """Lets the responding node vote although it runs on a copy of its data directory. The caller guarantees that
+        the source directory is never used again. The call has no effect on a node that is not waiting for it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Limits(self, request, context):
         """Returns the current values of the store's adjustable limits.
         """
@@ -327,6 +340,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Begin,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.BeginRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.BeginResponse.SerializeToString,
+            ),
+            'ConfirmMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfirmMove,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveResponse.SerializeToString,
             ),
             'Limits': grpc.unary_unary_rpc_method_handler(
                     servicer.Limits,
@@ -723,6 +741,33 @@ class ClusterService(object):
             '/kvraft.v1.ClusterService/Begin',
             kvraft_dot_v1_dot_cluster__pb2.BeginRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.BeginResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConfirmMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/ConfirmMove',
+            kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.ConfirmMoveResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -66,7 +66,7 @@ RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL
 GROW, LIST = shown("Adding members")[0].splitlines()
 (REPLACE_MACHINE,) = shown("Replacing a machine")
 (SHRINK,) = shown("Removing members")
-(MOVE,) = shown("Moving a node")
+MOVE, CONFIRM_MOVE = shown("Moving a node")
 SERVE_FIRST, BEGIN_FIRST, GROW_FIRST = shown("From one node to three")[0].splitlines()
 (CERTIFICATES,) = shown("Certificates")
 (TLS_SETTINGS,) = shown("Nodes", "toml")
@@ -413,8 +413,7 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     until(lambda: site.addresses["10.0.0.1:4380"] in site.done(LIST), LIMIT_S)
     site.stop("1")
     site.done("kvraft put while n1-moves")
-    site.settings("1").parent.rename(site.folder / "4")
-    site.settings("1").parent.mkdir()
+    shutil.copytree(site.settings("1").parent, site.folder / "4", dirs_exist_ok=True)
     text = site.settings("4").read_text().replace(str(site.data("1")), str(site.data("4")))
     site.settings("4").write_text(text)
     site.change("4", "10.0.0.1:4379", "10.0.0.4:4379")
@@ -423,6 +422,8 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     site.type(MOVE, "4")
 
     until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST), LIMIT_S)
+    until(lambda: "moved:" in site.log("4"), LIMIT_S)
+    assert "confirmed" in site.done(CONFIRM_MOVE)  # a node that is not waiting accepts it too
     site.stop("3")
     site.done("kvraft put without n3")
     until(lambda: "the cluster's member list, in which n1 is at" in site.log("2"), LIMIT_S)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar
 
+from kvraft.storage.disk import FileId
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.wal import Batch, WriteAheadLog
@@ -264,6 +265,7 @@ class SimulatedDisk:
         """
         self.damaged = False
         """Whether a bit flip or read error was ever injected on this disk."""
+        self._generation = 0  # how often the files were copied on their way to this disk
         self._root = DirectoryNode()
         self._locks: dict[str, SimulatedLock] = {}
 
@@ -325,9 +327,16 @@ class SimulatedDisk:
         self.capacity_bytes = _used(self._root) + left
 
     def clone(self) -> "SimulatedDisk":
-        """Return a copy of the disk without locks or open files."""
+        """Return a block-level clone, which has the same file IDs, but no locks or open files."""
         twin = SimulatedDisk(self.capacity_bytes)
         twin._root, twin.damaged = self._root.copy({}), self.damaged
+        twin._generation = self._generation
+        return twin
+
+    def copy_files(self) -> "SimulatedDisk":
+        """Return a disk with a copy of every file, as `cp -a` makes it: the file IDs are new."""
+        twin = self.clone()
+        twin._generation += 1  # noqa: SLF001 - of this class
         return twin
 
     def wipe(self) -> None:
@@ -361,6 +370,11 @@ class SimulatedDisk:
         except DiskFailed:
             return False
         return name in parent.cached
+
+    def file_id(self, path: str) -> FileId:
+        if not self.exists(path):
+            raise DiskFailed(path, "stat", "No such file or directory")
+        return FileId(1, self._generation)
 
     def size(self, path: str) -> int:
         return len(self._file(path).cached)

@@ -177,6 +177,7 @@ class Process:
             segment_bytes=settings.segment_bytes,
             disk_id=self.directory.identity.disk_id,
         )
+        self.directory.detect_copy()
         self.writer = self._build_writer()
         self.ledger = self._build_application()
         self._inside = self.engine._shared  # noqa: SLF001 - the checks look inside on every step

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvraft.cli.admin.moves import confirm_move
 from kvraft.cli.ui.exit_status import INTERRUPTED, asking, failure, note, tell
 from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings
@@ -408,3 +409,6 @@ def _print_result(settings: Settings, done: str, found: Members) -> None:
         note(
             f"the cluster has an even number of voters ({len(voters)}) until a learner is promoted"
         )
+
+
+app.client_command("confirm-move", "kvraft member confirm-move n3")(confirm_move)

@@ -45,6 +45,7 @@ def wait_until_ready(
         while True:
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
             _bootstrap_single(cluster, answers[cluster.nodes[0]])
+            _confirm_moves(answers)
             lacking = [node for node, answer in answers.items() if not _is_ready(answer)]
             late = patience.is_over({node: answers[node] for node in lacking})
             starting = any(answers[node].error and node.pid() for node in lacking)
@@ -77,6 +78,18 @@ def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
         # After a failure, the next poll tries again or reports the node's last log line.
         with Client(cluster.endpoints) as client, suppress(KvraftError):
             client.begin_cluster(timeout=PROBE_S)
+
+
+def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
+    """Let a cluster start whose directory was copied as a whole.
+
+    The copy cannot mix with its source, because both use the same ports on the loopback interface.
+    """
+    code = Code.MOVE_UNCONFIRMED.name
+    if all(any(each.code == code for each in answer.warnings) for answer in answers.values()):
+        for node in answers:
+            with Client(node.endpoint, sessions=False) as client, suppress(KvraftError):
+                client.confirm_move(node.name, timeout=START_WAIT_S)
 
 
 def _is_ready(answer: NodeStatus) -> bool:
@@ -117,7 +130,9 @@ def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] 
     if any(each.code == Code.LOST_ENTRIES.name for each in answer.warnings):
         return True
     known = (disks or {}).get(node.name)
-    return bool(known) and answer.disk_id not in ("", known) and answer.role != "rejoining"
+    # A node without warnings may have registered a new disk ID since it responded.
+    is_refused = bool(known and answer.warnings) and answer.role != "rejoining"
+    return is_refused and answer.disk_id not in ("", known)
 
 
 def _partial_failure(

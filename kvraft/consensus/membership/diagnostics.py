@@ -11,6 +11,7 @@ from kvraft.consensus.membership.identity import LocalNode
 from kvraft.consensus.membership.state import Facts
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
+from kvraft.storage.node_metadata import Move
 
 REMOVED_ADVICE: Final = (
     "was removed from its cluster, and can no longer run on this data directory; to add it again, "
@@ -62,6 +63,10 @@ class Diagnostics:
 
     def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
         """Return the problems that keep this node from participating, now or after a failover."""
+        if self._local.identity.metadata.move == Move.UNCONFIRMED:
+            if self._links.refusals():
+                return []  # the refusals explain the problem, which a confirmation would not solve
+            return [Code.MOVE_UNCONFIRMED.of(node=self._shared.name), *self._one_way()]
         if facts.must_join:
             mine = self._hello()
             unknown = self._cluster_unknown(mine) if leader is None else []

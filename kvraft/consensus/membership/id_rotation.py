@@ -14,13 +14,11 @@ from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership.identity import ROTATED_BITS, family
+from kvraft.consensus.membership.identity import ROTATES_SINCE
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import NextDisk
 from kvraft.consensus.shared import Shared
 
-ROTATES_SINCE: Final = 4
-"""The first cluster version in which all members support disk ID rotation."""
 NO_DISK: Final = 0
 """The disk ID recorded for a member that has no registered disk."""
 
@@ -33,7 +31,8 @@ class DiskIdRotation:
         self._links = links
         self._membership = membership
         self._local = membership.local
-        self._since = shared.runtime.now() if self._local.identity.next_disk_id else None
+        is_pending = self._local.identity.next_disk_id and not membership.is_moving
+        self._since = shared.runtime.now() if is_pending else None
         """Start time of the pending disk ID rotation, or None if there is no rotation."""
         self._told_at = self._proposed_at = self._runs_until = float("-inf")
 
@@ -51,7 +50,8 @@ class DiskIdRotation:
         is_supported = (
             self._shared.switches.renew_disks and membership.cluster_version >= ROTATES_SINCE
         )
-        return is_supported and not self.pending and membership.permissions.may_vote
+        has_next_id = self.pending or membership.is_moving
+        return is_supported and not has_next_id and membership.permissions.may_vote
 
     def start(self) -> None:
         """Start a disk ID rotation if possible. Called when a copied disk is detected."""
@@ -82,15 +82,16 @@ class DiskIdRotation:
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
         # The index check skips old entries, which are applied again after a restart.
-        if index >= old.index and is_listed and name in old.disks and name not in disks:
+        is_revoked = index >= old.index and is_listed and name in old.disks and name not in disks
+        has_moved = self._membership.is_moving and self._local.identity.next_disk_id
+        if is_revoked and not has_moved:
             self._draw()
 
     def _draw(self) -> None:
         """Generate a new ID for this node's disk, and store it before announcing it to peers."""
         runtime, local = self._shared.runtime, self._local
         self._since = self._told_at = runtime.now()
-        drawn = int(runtime.random() * (1 << ROTATED_BITS)) | 1
-        disk_id = family(local.original_disk_id) << ROTATED_BITS | drawn
+        disk_id = local.new_disk_id(runtime.random())
         local.save_metadata(replace(local.identity.metadata, next_disk_id=disk_id))
         self._runs_until = runtime.now() + self._shared.timing.rotation_ms / 1000
         self._announce()

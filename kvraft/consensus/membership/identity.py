@@ -8,6 +8,8 @@ from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 
+ROTATES_SINCE: Final = 4
+"""The first cluster version in which all members support disk ID rotation."""
 ROTATED_BITS: Final = 32
 """A disk ID rotation replaces this many low bits of the ID, and keeps the high bits."""
 
@@ -68,6 +70,11 @@ class LocalNode:
         """All IDs of this node's disk: earlier IDs, the current ID, and any pending new ID."""
         metadata = self.identity.metadata
         return self.original_disk_id, *metadata.disk_ids, metadata.next_disk_id
+
+    def new_disk_id(self, random: float) -> int:
+        """Return a new ID for this node's disk, given a random number in [0, 1)."""
+        drawn = int(random * (1 << ROTATED_BITS)) | 1
+        return family(self.original_disk_id) << ROTATED_BITS | drawn
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
         self._adopt(metadata)

@@ -19,10 +19,12 @@ from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVI
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.identity import Directory, LocalNode, NodeIdentity, family
+from kvraft.consensus.membership.moves import start_move
 from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.membership.state import PERMISSIONS, Event, Facts, State, is_legal
 from kvraft.consensus.messages import Join
 from kvraft.consensus.shared import Shared
+from kvraft.storage.node_metadata import Move
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 1
@@ -59,6 +61,8 @@ class Membership:
         self._greet_at, self._asked_at = float("inf"), float("-inf")
         self._voter_from = 0  # this node may vote once this WAL sequence number is durable
         self._is_disputed = False
+        self.is_moving = bool(identity.metadata.move)
+        """Whether this node has moved, and has not finished registering its new disk ID."""
         self._ends_at = 0.0  # time at which to exit after detecting diverged logs
         self._suspects: dict[int, int] = {}
         """Maps the disk ID of each follower that lost acknowledged entries to a boot ID. The boot
@@ -76,12 +80,13 @@ class Membership:
     def _observe(self) -> Facts:
         identity = self.local.identity
         has_cluster = identity.cluster_id or identity.metadata.members
+        is_copy = identity.metadata.move == Move.UNCONFIRMED
         return Facts(
             is_removed=identity.metadata.is_removed,
             has_diverged=bool(self._ends_at),
             is_disputed=self._is_disputed,
             is_uninitialized=self._shared.switches.hear_all and not has_cluster,
-            must_join=identity.rejoining or self.disks.excludes_own_disk,
+            must_join=identity.rejoining or self.disks.excludes_own_disk or is_copy,
         )
 
     def _transition(self, event: Event) -> None:
@@ -103,7 +108,7 @@ class Membership:
     def unsettled(self) -> bool:
         """Whether this node is not active yet, or any voter lacks a registered disk ID."""
         is_active = self.state is State.ACTIVE and self.local.identity.cluster_id
-        return not is_active or bool(self.diagnostics.diskless_voters)
+        return not is_active or self.is_moving or bool(self.diagnostics.diskless_voters)
 
     @property
     def lacks_backup(self) -> bool:
@@ -291,18 +296,38 @@ class Membership:
         self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
         self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
 
+    # -- moves
+    def detect_move(self) -> None:
+        """Start a move if the node's directory or address is new. Call this after log replay."""
+        start_move(self._shared, self.local, self.cluster_version)
+        self.is_moving = bool(self.local.identity.metadata.move)
+        self._transition(Event.CONFIRMED)
+
+    def confirm_move(self) -> str | None:
+        """Let a node on a copied directory vote at once; return an error or None."""
+        metadata = self.local.identity.metadata
+        if metadata.move != Move.UNCONFIRMED:
+            return None
+        if refusals := self._links.refusals():
+            return "; ".join(map(str, refusals.values()))
+        self.local.save_metadata(replace(metadata, move=Move.CONFIRMED))
+        self._transition(Event.CONFIRMED)
+        self._shared.runtime.event(f"{self._shared.name} may vote: its move was confirmed")
+        return None
+
     # -- bootstrapping and joining
     def poll(self, now: float, leader: str | None) -> None:
         """Advance this node's bootstrap or rejoin, and log the membership warnings."""
-        shared, disks = self._shared, self.disks
+        shared = self._shared
         if self._ends_at and now > self._ends_at:
             shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
         self._claims.listen(now)
         if self.facts.is_uninitialized and (initial := self.bootstrap_check.members(self.hello())):
             self._record_initial(initial)
-        if self.local.identity.rejoining and disks.stored.disks and not disks.excludes_own_disk:
+        is_due = now - self._asked_at > shared.timing.election_min_ms / 1000
+        if (self.local.identity.rejoining or self.is_moving) and self._is_registered():
             self._finish_joining()
-        elif self.facts.must_join and now - self._asked_at > shared.timing.election_min_ms / 1000:
+        elif (self.facts.must_join or self.is_moving) and is_due:
             self._asked_at = now
             self._ask_to_join(leader)
         self.diagnostics.report(now, self.facts, leader)
@@ -343,25 +368,36 @@ class Membership:
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "reconnecting to announce the initial members")
 
+    def _is_registered(self) -> bool:
+        awaits_new_id = self.is_moving and self.local.identity.next_disk_id
+        return bool(self.disks.stored.disks) and not (self.disks.excludes_own_disk or awaits_new_id)
+
     def _finish_joining(self) -> None:
         shared, journal = self._shared, self._shared.journal
         if not self._voter_from:
             is_spent = shared.switches.rejoin_burned_vote
             self._voter_from = journal.spend_vote() if is_spent else journal.sequence
         if journal.durable_sequence >= self._voter_from:
+            has_moved, self.is_moving = self.is_moving, False
             self.local.save_cluster(self.disks.stored.cluster_id, rejoining=False)
+            if has_moved:
+                self.local.save_metadata(replace(self.local.identity.metadata, move=Move.NONE))
             self._transition(Event.JOINED)
-            if shared.name in shared.configuration.learners:
+            if has_moved:
+                text = f"moved: the cluster now rejects all earlier directories of {shared.name}"
+            elif shared.name in shared.configuration.learners:
                 text = f"joined: {shared.name} is a learner until the leader promotes it"
             else:
                 text = f"rejoined: {shared.name} is a full member again"
             shared.runtime.event(text)
 
     def _ask_to_join(self, leader: str | None) -> None:
-        # A node with an unregistered disk can be the leader. It sends no join request to itself.
-        if leader is not None and leader != self._shared.name:
-            identity = self.local.identity
-            disk_id = identity.next_disk_id or identity.disk_id
+        identity = self.local.identity
+        disk_id = identity.next_disk_id or identity.disk_id
+        if leader == self._shared.name:
+            if self.is_moving:
+                self._shared.application.on_join_request(leader, disk_id, identity.command_version)
+        elif leader is not None:
             join = Join(self._shared.term, disk_id, identity.command_version)
             # Fsync the log before sending the join request. Otherwise a crash could make this node
             # generate a second disk ID after the leader has already registered the first.

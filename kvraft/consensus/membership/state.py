@@ -22,6 +22,7 @@ class Event(Enum):
     BOOTSTRAPPED = auto()  # the initial members are recorded on this disk
     MEMBERS_APPLIED = auto()  # the node has applied a change to the members or their disk IDs
     JOINED = auto()  # the cluster has registered the node's new disk, and the log is durable
+    CONFIRMED = auto()  # the node may vote on a copied directory, as its source is not a risk
     DISPUTED = auto()
     CLEARED = auto()  # all peers that had suspended this node have accepted it again
     CONTRADICTED = auto()
@@ -41,6 +42,7 @@ TRANSITIONS: Final[Mapping[State, Mapping[Event, set[State]]]] = {
         Event.BOOTSTRAPPED: {State.ACTIVE},
         Event.MEMBERS_APPLIED: {State.ACTIVE},
         Event.JOINED: {State.ACTIVE},
+        Event.CONFIRMED: {State.ACTIVE},
         Event.DISPUTED: {State.SUSPENDED},
         Event.CONTRADICTED: {State.DIVERGED},
         Event.REMOVED: {State.REMOVED},

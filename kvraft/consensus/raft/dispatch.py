@@ -203,7 +203,8 @@ class Dispatcher:
         if not self._membership.disks.stored.disks:
             return  # there is no cluster to join yet
         shared.counters["joins_asked"] += 1
-        leader.forget(peer)
+        if not self._membership.counts(peer):  # a moved voter keeps counting toward the quorum
+            leader.forget(peer)
         shared.application.on_join_request(peer, message.disk_id, message.command_version)
 
     # -- elections

@@ -15,6 +15,7 @@ CHANGES = {
     Event.BOOTSTRAPPED: {"is_uninitialized": [False], "must_join": [False]},
     Event.MEMBERS_APPLIED: {"is_uninitialized": [False], "must_join": [False, True]},
     Event.JOINED: {"is_uninitialized": [False], "must_join": [False]},
+    Event.CONFIRMED: {"must_join": [False]},
     Event.DISPUTED: {"is_disputed": [True]},
     Event.CLEARED: {"is_disputed": [False]},
     Event.CONTRADICTED: {"has_diverged": [True]},

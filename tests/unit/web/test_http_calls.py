@@ -98,7 +98,8 @@ async def test_every_unary_method_is_compared(http):
     }
     named = {f"/kvraft.v1.{service}/{each}" for service in UNARY for each in UNARY[service]}
     others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
-              "GuardPrefix", "Limits", "Begin", "AddMembers", "RemoveMember",
+              "GuardPrefix", "Limits", "Begin", "ConfirmMove",
+              "AddMembers", "RemoveMember",
               "ReplaceMember"}  # fmt: skip
     assert named <= unary
     assert {name.rpartition("/")[2] for name in unary - named} <= others, unary - named

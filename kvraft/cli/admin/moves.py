@@ -1,0 +1,52 @@
+"""`kvraft member confirm-move`."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Annotated
+
+import typer
+
+from kvraft.cli.ui.arguments import names_in
+from kvraft.cli.ui.options import Settings
+from kvraft.cli.ui.output import print_done
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.values import NodeStatus
+
+
+def confirm_move(
+    settings: Settings,
+    names: Annotated[
+        list[str], typer.Argument(help="The nodes that have moved.", metavar="NAME...")
+    ],
+) -> None:
+    """Let nodes vote that run on copies of their data directories.
+
+    A node that starts on a copied directory waits until a quorum of the other voters has recorded
+    the move. Use this command if they have no quorum, for example because all nodes have moved.
+
+    First delete the source directories, or make sure that they never run in this cluster's network
+    again. Otherwise they can form a second majority, and acknowledged writes are lost. Each moved
+    node must be among the endpoints. The command can be repeated.
+    """
+    with settings.client() as kv:
+        statuses = kv.status()
+    endpoints = {name: _endpoint_of(name, statuses) for name in names_in(names)}
+    for name, endpoint in endpoints.items():
+        with replace(settings, endpoints=endpoint).client() as kv:
+            kv.confirm_move(name, timeout=settings.timeout)
+    print_done(settings, f"confirmed the move of {', '.join(endpoints)}", {"moved": [*endpoints]})
+
+
+def _endpoint_of(name: str, statuses: Sequence[NodeStatus]) -> str:
+    found = [each.endpoint for each in statuses if each.name == name]
+    if not found:
+        raise InvalidRequest(
+            f"cannot confirm the move of {name}: no endpoint responds under that name; start the "
+            "node, and pass its new address with --endpoints"
+        )
+    if len(found) > 1:
+        raise InvalidRequest(
+            f"cannot confirm the move of {name}: {' and '.join(found)} both respond under that "
+            "name; stop the node on the old machine, and delete its data directory"
+        )
+    return found[0]

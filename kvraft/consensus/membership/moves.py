@@ -1,0 +1,47 @@
+"""Gives a moved node a new disk ID, so that the directory on its old machine becomes unusable.
+
+A node that starts on a copy of its data directory neither votes nor acknowledges entries until the
+other voters have committed its new ID. Every quorum that the source directory could join then
+contains a voter that rejects the source. If the other voters have no quorum, an operator must
+confirm that the source directory no longer exists.
+
+A node whose address has changed also registers a new ID, because it may run on a block-level clone,
+which it cannot tell from the original. That node keeps voting, so that it restarts unattended.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from kvraft.consensus.membership.identity import ROTATES_SINCE, LocalNode
+from kvraft.consensus.shared import Shared
+from kvraft.storage.node_metadata import Move
+
+_TEXTS: Final = {
+    Move.UNCONFIRMED: "this data directory is a copy",
+    Move.CONFIRMED: "this node has moved",
+}
+
+
+def start_move(shared: Shared, local: LocalNode, cluster_version: int) -> None:
+    """Generate a new disk ID if this node has moved. Call this after the log has been replayed."""
+    metadata = local.identity.metadata
+    move = _move_of(shared, local, cluster_version)
+    if move and not metadata.next_disk_id:
+        metadata = replace(metadata, next_disk_id=local.new_disk_id(shared.runtime.random()))
+        shared.runtime.event(f"{_TEXTS[move]}: asking the cluster to register a new disk ID")
+    metadata = replace(metadata, move=move)
+    if metadata != local.identity.metadata:
+        local.save_metadata(metadata)
+
+
+def _move_of(shared: Shared, local: LocalNode, cluster_version: int) -> Move:
+    metadata, own = local.identity.metadata, local.identity.addresses.own
+    if not shared.switches.detect_moves or not (shared.peers or own):
+        return Move.NONE  # a single node without a peer listener is independent of its copies
+    if metadata.move:
+        return Move(metadata.move)
+    recorded = metadata.addresses.get(shared.name)
+    has_new_address = own and recorded and own != recorded
+    # A pending rotation replaces the disk ID anyway.
+    may_rotate = shared.peers and cluster_version >= ROTATES_SINCE and not metadata.next_disk_id
+    return Move.CONFIRMED if has_new_address and may_rotate else Move.NONE
