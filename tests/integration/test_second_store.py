@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 from machines import LIMIT_S, Machines
+from released import environment_of
 from typer.testing import CliRunner
 from waiting import until
 
@@ -66,6 +67,32 @@ def test_the_first_node_waits_after_a_disk_loss_and_then_joins_as_advised(machin
     n1.stop()
     n1.join(n2)
     assert value(n1) == b"new"
+
+
+def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(machines, tmp_path):
+    n1, n2, n3 = machines.values()
+    old = environment_of(tmp_path, "0.3")
+    for machine in machines.values():
+        machine.environment = old
+    n1.serve("--single", "--rejoin", "false")
+    with n1.client() as kv:
+        kv.put("k", "v")
+        kv.add_members({each.name: each.peer for each in (n2, n3)})
+        n2.join(n1)
+        n3.join(n1)
+        until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
+
+    n1.stop()
+    n1.environment = None
+    n1.serve("--single", "--rejoin", "false")
+    assert value(n1) == b"v"
+    with n1.client() as kv:
+        assert "REJOIN_UNSET_AFTER_GROWTH" in {each.code for each in kv.status()[0].warnings}
+
+    wipe(n1)
+    n1.serve("--single", "--rejoin", "false")
+    n1.says("remove any --single", "--join")
+    assert not n1.leads_or_follows()
 
 
 def test_a_restore_waits_for_the_old_members_to_stop_and_then_cannot_grow(machines, backup):

@@ -74,7 +74,8 @@ class Claims:
             return None
         heard = [claim.hello for claim in self._recent().values()]
         names = sorted(each.name for each in heard if each.cluster_id == other.cluster_id)
-        has_quorum = 2 * len(names) > len(other.members)
+        voters = other.members.keys() - other.learners
+        has_quorum = 2 * len(voters.intersection(names)) > len(voters)
         is_inside = mine.members.keys() <= other.members.keys()
         if not ((self._is_unattended and not mine.origin) or (has_quorum and is_inside)):
             return None
