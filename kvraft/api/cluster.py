@@ -11,6 +11,7 @@ from kvraft.api.calls import Calls, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
+from kvraft.api.member_watches import MemberWatches
 from kvraft.api.members import peer_addresses, reachable, reconfigure
 from kvraft.api.requests import identified, page_limit, require_understood
 from kvraft.consensus.interface import Role
@@ -150,6 +151,8 @@ class ClusterService:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
         self._node = node
+        self.member_watches = MemberWatches(node, calls.limits, calls.gateway.fill_header)
+        self.WatchMembers = self.member_watches.serve
 
     def _with_header(self, response: Response) -> Response:
         self._gateway.fill_header(response.header, self._node.machine.revision)
@@ -207,6 +210,7 @@ class ClusterService:
         self, request: cluster_pb2.MembersRequest, context: RequestContext
     ) -> cluster_pb2.MembersResponse:
         """Return the member list. Unless `linearizable` is set, the list may be stale."""
+        self.member_watches.note_poll(request)
         if request.linearizable:
             return await self._gateway.view(context, self._members)
         return self._members(self._node.machine)

@@ -71,6 +71,10 @@ class ServiceLimits:
     """Maximum number of gRPC health watches on a node. Further health watches fail with
     OVERLOAD.
     """
+    member_watches: int = 10_000
+    """Maximum number of `ClusterService.WatchMembers` streams on a node. Further streams fail with
+    OVERLOAD, and their clients only poll the member list.
+    """
     watch_progress_ms: int = 10_000
     """Default interval between the progress notifications of an idle watch."""
     watch_progress_min_ms: int = 100

@@ -105,6 +105,7 @@ class Services:
         self.pipelines = Pipelines(calls, self.traffic, (keys, self._leases, locks, sessions))
         self.backups = Backups(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
+        self.member_watches = cluster.member_watches
         services = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
         own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
@@ -167,6 +168,7 @@ class Services:
         text = f"{node.name} is shutting down"
         error = CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=node.leader)
         self.health.stop()
+        self.member_watches.stop()
         self.pipelines.stop(error)
         self._leases.streams.stop(error)
         node.locks.stop(text, node.leader)

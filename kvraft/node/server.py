@@ -346,6 +346,10 @@ class Server:
                 lambda: bool(ended) or self._engine.role is not Role.LEADER, TRANSFER_WAIT_S
             )
         await self._until(lambda: self._replica.idle, DRAIN_WAIT_S)
+        if self._disk.directory.facts.metadata.is_removed:
+            service.services.stop()
+            self._stop.clear()  # a signal ends the following wait
+            await self._until(self._stop.is_set, service.services.member_watches.linger_s())
         await service.stop(GRACE_S)
         if http is not None:
             await http.stop(GRACE_S)

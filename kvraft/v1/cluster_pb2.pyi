@@ -213,10 +213,12 @@ class HoldUpgradeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class MembersRequest(_message.Message):
-    __slots__ = ("linearizable",)
+    __slots__ = ("linearizable", "no_linger")
     LINEARIZABLE_FIELD_NUMBER: _ClassVar[int]
+    NO_LINGER_FIELD_NUMBER: _ClassVar[int]
     linearizable: bool
-    def __init__(self, linearizable: bool = ...) -> None: ...
+    no_linger: bool
+    def __init__(self, linearizable: bool = ..., no_linger: bool = ...) -> None: ...
 
 class MembersResponse(_message.Message):
     __slots__ = ("header", "members")
@@ -225,6 +227,25 @@ class MembersResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     members: _containers.RepeatedCompositeFieldContainer[Member]
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+
+class WatchMembersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WatchMembersResponse(_message.Message):
+    __slots__ = ("header", "endpoints")
+    class EndpointsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    endpoints: _containers.ScalarMap[str, str]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., endpoints: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("name", "disk_id", "endpoint", "command_version", "peer_address", "is_learner", "waits_for", "reachable", "replaces")

@@ -45,6 +45,11 @@ class ClusterServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.MembersRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.MembersResponse.FromString,
                 _registered_method=True)
+        self.WatchMembers = channel.unary_stream(
+                '/kvraft.v1.ClusterService/WatchMembers',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.WatchMembersRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.WatchMembersResponse.FromString,
+                _registered_method=True)
         self.AddMembers = channel.unary_unary(
                 '/kvraft.v1.ClusterService/AddMembers',
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersRequest.SerializeToString,
@@ -140,6 +145,14 @@ class ClusterServiceServicer(object):
 
     def Members(self, request, context):
         """Lists the members with their addresses. The read is serializable unless `linearizable` is set.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchMembers(self, request, context):
+        """Streams the members' client addresses as the responding node knows them: immediately, after each change,
+        and a last time when the node stops. The call needs no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -281,6 +294,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.MembersRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.MembersResponse.SerializeToString,
             ),
+            'WatchMembers': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchMembers,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.WatchMembersRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.WatchMembersResponse.SerializeToString,
+            ),
             'AddMembers': grpc.unary_unary_rpc_method_handler(
                     servicer.AddMembers,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersRequest.FromString,
@@ -417,6 +435,33 @@ class ClusterService(object):
             '/kvraft.v1.ClusterService/Members',
             kvraft_dot_v1_dot_cluster__pb2.MembersRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.MembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchMembers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/WatchMembers',
+            kvraft_dot_v1_dot_cluster__pb2.WatchMembersRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.WatchMembersResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -93,7 +93,7 @@ def test_a_client_leaves_a_node_that_shuts_down(tmp_path, kind):
     machines = Machines(tmp_path, "n1 n2 n3")
     try:
         machines.begin()
-        with machines["n1"].client() as kv:
+        with Client([each.endpoint for each in machines.values()], timeout=LIMIT_S) as kv:
             kv.transfer_leadership("n1")
         others = [each.endpoint for each in machines.of("n2 n3")]
         with SharedAddress([*[machines["n1"].endpoint] * 3, *others]) as shared:

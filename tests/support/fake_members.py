@@ -30,6 +30,23 @@ class MemberNode(FakeNode):
 
         return self.run("Members", request, context, answer)
 
+    def WatchMembers(self, request: Any, context: Any) -> Any:
+        if not self.cluster.announces:
+            context.abort(grpc.StatusCode.UNIMPLEMENTED, "no such method")
+        self.calls.append(("WatchMembers", request))
+        sent, is_last = None, False
+        while context.is_active() and not is_last:
+            is_last = self.released.wait(0.005)
+            endpoints = {each.name: each.endpoint for each in self.old_table or self.cluster.table()}
+            if endpoints != sent:
+                yield cluster_pb2.WatchMembersResponse(header=self.header(), endpoints=endpoints)
+            sent = endpoints
+
+    def leave(self) -> None:
+        """Stop like a removed node, which first ends its streams."""
+        self.released.set()
+        self._server.stop(1).wait(5)
+
     def AddMembers(self, request: Any, context: Any) -> Any:
         def answer() -> cluster_pb2.AddMembersResponse:
             self.cluster.changes.append(f"add {' '.join(sorted(request.peer_addresses))}")
@@ -69,6 +86,8 @@ class FakeCluster:
         self.nodes: dict[str, MemberNode] = {}
         self.changes: list[str] = []
         """What calls have done, in order."""
+        self.announces = False
+        """Whether the nodes have WatchMembers, which release 0.3 lacks."""
 
     def table(self) -> list[cluster_pb2.Member]:
         with self.store.lock:

@@ -5,12 +5,14 @@ This module does the I/O; `policy.discovery` makes the decisions.
 
 import logging
 import weakref
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any, Protocol
 
 from kvraft.v1 import cluster_pb2
+from kvraft_client._async.member_watches import MemberWatches
 from kvraft_client._backends import aio as backend
+from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.config import ClientConfig, is_endpoint
 from kvraft_client.policy import discovery as policy
 from kvraft_client.policy.retry import Endpoints, Failure
@@ -39,6 +41,9 @@ class Connections(Protocol):
     def is_closed(self) -> bool:
         """Whether the client was closed."""
 
+    def channel(self, address: str) -> backend.Channel:
+        """Return the channel that calls to an endpoint use."""
+
     async def greet(self, address: str) -> None:
         """Ask an endpoint for its node name and cluster ID, and remember both."""
 
@@ -52,7 +57,9 @@ class Connections(Protocol):
 
 
 class Discovery:
-    """Polls the member list every few seconds, and sooner after a failed call."""
+    """Polls the member list every few seconds, and sooner after a failed call or after a node has
+    announced a change.
+    """
 
     def __init__(self, caller: Connections, endpoints: Endpoints) -> None:
         # A weak reference, so that polling does not keep an unused client alive.
@@ -62,6 +69,11 @@ class Discovery:
         self._task: backend.Task | None = None
         self._is_running = False
         self._due, self._stopped = backend.Event(), backend.Event()
+        self._watches = MemberWatches(caller.nesting, self._announced, self._due.set)
+        self._listed: dict[str, None] = {}
+        """The addresses in the last confirmed member list and in all later announcements. The
+        client tries them if none of its endpoints has a quorum.
+        """
 
     def start(self) -> None:
         """Start polling, unless already started. Must be called with the Caller's lock held."""
@@ -85,6 +97,17 @@ class Discovery:
         self._due.set()
         if self._task is not None and self._is_running and not self._nesting.inside:
             await self._task.stop()
+            await self._watches.stop()
+
+    def _announced(self, response: cluster_pb2.WatchMembersResponse) -> None:
+        self._remember(response.endpoints.values(), response.header.cluster_id)
+        self._due.set()
+
+    def _remember(self, addresses: Iterable[str], cluster_id: int) -> None:
+        caller = self._caller()
+        if caller is not None and cluster_id == caller.cluster_id:
+            with caller.lock:
+                self._listed.update(dict.fromkeys(filter(is_endpoint, addresses)))
 
     async def _run(self) -> None:
         self._is_running = True
@@ -120,7 +143,7 @@ class Discovery:
         cluster_id = caller.cluster_id
         if not cluster_id:
             return
-        heard = await self._hear(caller, cluster_id)
+        heard = await self._report(caller, cluster_id)
         with caller.lock:
             asked = policy.to_check(given, endpoints.names(), heard)
         questions = [partial(_name_at, caller, each, cluster_id) for each in asked]
@@ -136,6 +159,22 @@ class Discovery:
         # Endpoints that were just dropped stay connected until the next poll, so that calls in
         # progress can finish.
         await caller.close_all_but({*before, *now})
+        if not is_uwsgi_master():  # That process must not keep a stream open.
+            self._watches.listen(map(caller.channel, now))
+
+    async def _report(self, caller: Connections, cluster_id: int) -> policy.MemberReport:
+        """Return the confirmed member list, or else every address that may lead to a member."""
+        with caller.lock:
+            listed, self._listed = list(self._listed), {}
+        try:
+            heard = await self._hear(caller, cluster_id)
+            if heard.confirmed is None:
+                with caller.lock:
+                    return policy.MemberReport(hearsay=[*heard.hearsay, *listed, *self._listed])
+            listed = list(heard.confirmed.values())
+            return heard
+        finally:
+            self._remember(listed, cluster_id)
 
     async def _hear(self, caller: Connections, cluster_id: int) -> policy.MemberReport:
         """Ask each endpoint in turn for the member list, until one returns a list confirmed by a
@@ -150,7 +189,7 @@ class Discovery:
                 return policy.MemberReport(hearsay=hearsay)
             tried.append(address)
             for linearizable in (True, False):
-                request = cluster_pb2.MembersRequest(linearizable=linearizable)
+                request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
                 answer = await caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
                 if isinstance(answer, Failure):
                     if answer.reason is not None:

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from kvraft_client.policy.retry import OTHER_CLUSTER, Failure
 
 REFRESH_S = 3.0
-"""Maximum interval between polls of the member list. Replacing a member takes over a second, so a
-three-node cluster cannot replace all of its members between two polls.
+"""Maximum interval between polls of the member list. Nodes also announce changes as they happen,
+except before release 0.4.
 """
 PAUSE_MIN_S = 0.25
 """Minimum interval between polls of the member list, even if many calls fail. An election takes
@@ -34,7 +34,7 @@ class MemberReport:
     confirm the list with a quorum.
     """
     hearsay: Sequence[str] = ()
-    """Unconfirmed endpoints, reported by nodes without a quorum."""
+    """Unconfirmed endpoints: reported by nodes without a quorum, announced, or listed earlier."""
 
 
 def pause_s(uniform: float) -> float:

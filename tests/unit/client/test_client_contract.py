@@ -59,6 +59,7 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Close",
         "Resolve",
         "Watch",
+        "WatchMembers",
     }
 
 

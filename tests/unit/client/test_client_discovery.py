@@ -8,6 +8,7 @@ import time
 import grpc
 import pytest
 from fake_members import FakeCluster
+from fake_node import NO_QUORUM
 from waiting import until
 
 from kvraft_client import AsyncClient, Client
@@ -66,8 +67,8 @@ def replace_all(cluster, settle):
         cluster.nodes[f"n{number}"].stop()
 
 
-def threads():
-    return [each for each in threading.enumerate() if each.name == "kvraft discovery"]
+def threads(name="kvraft discovery"):
+    return [each for each in threading.enumerate() if each.name == name]
 
 
 def test_the_usual_client_never_asks_for_members(cluster, connect):
@@ -92,6 +93,51 @@ def test_an_idle_client_outlives_all_nodes_that_it_was_given(cluster, connect):
     assert len(cluster.store.sessions) == 1
     assert sorted(each.name for each in kv.status(timeout=30)) == ["n4", "n5", "n6"]
     idle_until(kv, lambda: kv.kv._caller._channels.keys() == {*kv.kv._caller.addresses})
+
+
+def test_an_idle_client_outlives_a_replacement_between_two_polls(cluster, connect, monkeypatch):
+    """The event loop of the asyncio client does not even run meanwhile."""
+    monkeypatch.setattr(discovery, "REFRESH_S", 3_600.0)
+    cluster.announces, old = True, list(cluster.nodes.values())
+    kv = connect(old[0], discover=True)
+    kv.put("k", "1")
+    idle_until(kv, lambda: all(each.named("WatchMembers") for each in old))
+
+    for each in old[:2]:
+        each.cut_off()  # Only the third node learns of the successors.
+    for name in ("n4", "n5", "n6"):
+        cluster.join(name)
+    old[2].cut_off()
+    for each in old:
+        cluster.drop(each.name)
+        each.leave()
+
+    assert kv.put("k", "2", timeout=30).version == 2
+    idle_until_it_uses(kv, *(cluster.nodes[name] for name in cluster.members))
+
+
+def test_a_member_that_was_listed_before_it_responded_is_not_forgotten(cluster, connect):
+    old, late = list(cluster.nodes.values()), cluster.join("n4")
+    late.script["Status"] = [NO_QUORUM] * 100_000
+    kv = connect(*old, discover=True)
+    kv.put("k", "1")
+    idle_until(kv, lambda: late.named("Status"))
+
+    for each in old:
+        each.stop()
+        cluster.drop(each.name)
+    late.script.clear()
+
+    assert kv.put("k", "2", timeout=30).version == 2
+
+
+def test_closing_ends_the_streams_of_announcements(cluster):
+    cluster.announces = True
+    with Client(cluster.nodes["n1"].endpoint, discover=True) as kv:
+        kv.status()
+        until(lambda: len(threads("kvraft members")) == 3)
+
+    until(lambda: not threads("kvraft members"))
 
 
 def test_one_node_of_an_old_list_is_enough(cluster, connect, closed_port):

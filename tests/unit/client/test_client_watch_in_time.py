@@ -6,9 +6,11 @@ import threading
 import time
 
 import pytest
+from fake_node import FakeNode
 from own_time import own_time
+from waiting import until
 
-from kvraft_client import AsyncClient, Client, InvalidRequest
+from kvraft_client import AsyncClient, Client, InvalidRequest, Unavailable
 
 
 def test_waiting_for_the_next_change_has_a_timeout(store):
@@ -94,3 +96,24 @@ def test_the_async_client_has_the_same_timeout(store):
             assert await watch.next(timeout=0) is None
 
     asyncio.run(main())
+
+
+def test_a_watch_shows_that_no_node_is_reachable_and_resumes(start, caplog, monkeypatch):
+    monkeypatch.setattr("kvraft_client._sync.watching.OUTAGE_WARNING_S", 0.1)
+    node = start()
+    with Client(node.endpoint) as kv, kv.watch("k") as watch:
+        assert (watch.next(timeout=0.05), watch.outage) == (None, None)
+        node.stop()
+        until(lambda: watch.next(timeout=0.05) is None and caplog.messages)
+        assert isinstance(watch.outage, Unavailable)
+
+        again = FakeNode(store=node.store, port=node.port)
+        try:
+            kv.put("k", "v", timeout=30)
+            assert (watch.next(timeout=30).entry, watch.outage) == ("v", None)
+        finally:
+            again.stop()
+
+    lost, resumed = caplog.messages
+    assert f"keeps reconnecting to {node.endpoint}" in lost
+    assert "has resumed" in resumed
