@@ -88,7 +88,7 @@ def test_clients_do_not_depend_on_polling(machines, monkeypatch):
 def test_a_removed_node_waits_for_the_poll_of_an_older_client(machines, tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", POLLING_CLIENT, machines["n1"].endpoint],
-        env=environment_of(tmp_path / "old", "0.3"),
+        env=environment_of(tmp_path, "0.3"),
         cwd=tmp_path,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -37,7 +37,9 @@ class MemberNode(FakeNode):
         sent, is_last = None, False
         while context.is_active() and not is_last:
             is_last = self.released.wait(0.005)
-            endpoints = {each.name: each.endpoint for each in self.old_table or self.cluster.table()}
+            endpoints = {
+                each.name: each.endpoint for each in self.old_table or self.cluster.table()
+            }
             if endpoints != sent:
                 yield cluster_pb2.WatchMembersResponse(header=self.header(), endpoints=endpoints)
             sent = endpoints

@@ -6,6 +6,7 @@ from functools import partial
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._backends import aio as backend
+from kvraft_client.config import CLOSE_TIMEOUT_S
 from kvraft_client.rpc import WATCH_MEMBERS
 
 _LOG = logging.getLogger("kvraft_client")
@@ -28,31 +29,33 @@ class MemberWatches:
     ) -> None:
         """`on_list` receives each member list. `on_end` is called when a working stream closes."""
         self._nesting, self._on_list, self._on_end = nesting, on_list, on_end
-        self._streams: dict[str, _Stream] = {}
-        self._tasks: dict[str, backend.Task] = {}
+        self._streams: dict[str, tuple[_Stream, backend.Event]] = {}
+        """The open streams by address, each with an event that its reader sets at the end."""
 
     def listen(self, channels: Iterable[backend.Channel]) -> None:
         """Open a stream on each of these channels, unless its endpoint already has one."""
-        self._tasks = {key: each for key, each in self._tasks.items() if key in self._streams}
         for channel in channels:
             address = channel.address
             if address in self._streams:
                 continue
             stream = channel.follow(WATCH_MEMBERS, cluster_pb2.WatchMembersRequest())
-            self._streams[address] = stream
+            self._streams[address] = stream, backend.Event()
             try:
-                run = partial(self._read, address, stream)
-                self._tasks[address] = backend.Task(run, "kvraft members")
+                backend.Task(partial(self._read, address, stream), "kvraft members")
             except BaseException:
-                self._streams.pop(address).cancel()
+                del self._streams[address]
                 raise
 
     async def stop(self) -> None:
-        """Close the streams, and wait until their tasks have finished."""
-        for stream in list(self._streams.values()):
+        """Close the streams, and wait until gRPC has reported that to their readers.
+
+        A report that arrived after the event loop has closed would make the next loop log an error.
+        """
+        streams = list(self._streams.values())
+        for stream, _ in streams:
             stream.cancel()
-        for task in self._tasks.values():
-            await task.stop()
+        for _, ended in streams:
+            await backend.wait(ended, CLOSE_TIMEOUT_S)
 
     async def _read(self, address: str, stream: _Stream) -> None:
         has_worked = False
@@ -66,6 +69,7 @@ class MemberWatches:
             _LOG.debug("%s does not announce the members: %s", address, failed)
         finally:
             self._nesting.leave(before)
-            del self._streams[address]
+            _, ended = self._streams.pop(address)
+            ended.set()
         if has_worked:
             self._on_end()

@@ -140,6 +140,20 @@ def test_closing_ends_the_streams_of_announcements(cluster):
     until(lambda: not threads("kvraft members"))
 
 
+def test_the_next_event_loop_gets_no_error_from_a_closed_client(cluster, caplog):
+    cluster.announces = True
+
+    async def use():
+        async with AsyncClient(cluster.nodes["n1"].endpoint, discover=True) as kv:
+            await kv.status()
+            await asyncio.to_thread(until, lambda: kv._caller._discovery._watches._streams)
+
+    for _ in range(5):
+        asyncio.run(use())
+
+    assert [each for each in caplog.records if each.name == "asyncio"] == []
+
+
 def test_one_node_of_an_old_list_is_enough(cluster, connect, closed_port):
     kv = connect(closed_port, cluster.nodes["n2"], discover=True)
 
