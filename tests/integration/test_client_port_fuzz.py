@@ -138,7 +138,9 @@ async def call_raw(
     try:
         if streams_out:
             async for _ in call:
-                pass
+                if path.endswith("/WatchMembers"):  # only the client ends this stream
+                    call.cancel()
+                    break
         else:
             await call
     except grpc.aio.AioRpcError as error:
