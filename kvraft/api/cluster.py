@@ -303,7 +303,7 @@ class ClusterService:
         del context
         node, name = self._node, shown(request.name.encode())
         is_meant = request.name == node.name
-        refusal = node.consensus.confirm_move() if is_meant else f"this node is {node.name}"
+        refusal = node.confirm_move() if is_meant else f"this node is {node.name}"
         if refusal is not None:
             text = f"cannot confirm the move of {name}: {refusal}"
             raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)

@@ -141,6 +141,9 @@ class Node(Protocol):
         """Pause or resume the cluster's version upgrade. Call `done(None)` once committed."""
         ...
 
+    def confirm_move(self) -> str | None:
+        """Let this node vote although it runs on a copied directory; return an error or None."""
+
     def begin(self, without: Collection[str]) -> str | None:
         """Bootstrap the cluster without the given members; return an error message or None."""
         ...

@@ -173,6 +173,9 @@ class Environment(Alarm, Protocol):
         """Return the disk and connection counters for the node's status."""
         ...
 
+    def confirm_move(self) -> str | None:
+        return self.consensus.confirm_move()
+
     def open_backup(self) -> BackupReader:
         """Open the current snapshot file."""
         ...
