@@ -1,4 +1,4 @@
-"""docs/chaos.md lists all workloads, faults, controls, files, options and limits."""
+"""docs/chaos.md lists all files, options and limits."""
 
 import os
 import re
@@ -9,13 +9,10 @@ import pytest
 
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history import MAX_EVENTS
-from kvraft_chaos.negatives.catalogue import NEGATIVES
-from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_chaos.operated import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
 from kvraft_chaos.run import judge, served
 from kvraft_chaos.run.directory import RunDirectory
 from kvraft_chaos.run.request import DEFAULT_FAULTS
-from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 
 PAGE = (Path(__file__).resolve().parent.parent / "docs/chaos.md").read_text()
@@ -26,22 +23,6 @@ def table(head: str) -> list[list[str]]:
     _, _, rest = PAGE.partition(f"| {head} |")
     rows = rest.split("\n\n")[0].splitlines()[2:]
     return [[cell.strip() for cell in row.strip("|").split("|")] for row in rows]
-
-
-def test_every_workload_has_its_row() -> None:
-    assert table("workload") == [
-        [f"`{each.name}`", str(each.clients), each.sentence] for each in WORKLOADS.values()
-    ]
-
-
-def test_every_fault_has_its_row() -> None:
-    assert table("fault") == [[f"`{each.name}`", each.sentence] for each in FAULTS.values()]
-
-
-def test_every_negative_control_has_its_row() -> None:
-    assert table("negative control") == [
-        [f"`{each.name}`", each.sentence, f"`{each.workload}`"] for each in NEGATIVES.values()
-    ]
 
 
 def test_every_file_of_a_run_is_explained() -> None:

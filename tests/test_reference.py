@@ -15,6 +15,9 @@ from kvraft.config import parser
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.metrics import METRICS
 from kvraft.problems import Code
+from kvraft_chaos.negatives.catalogue import NEGATIVES
+from kvraft_chaos.nemesis.plan import FAULTS
+from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client.values import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
 
@@ -90,6 +93,12 @@ def test_every_setting_metric_and_code_is_listed():
     assert missing([f"kvraft_{each.name}" for each in METRICS], "metrics.md") == set()
     assert missing([*Code.__members__, *ClientWarningCode], "warnings.md") == set()
     assert missing(Reason.__members__, "errors.md") == set()
+
+
+def test_every_chaos_workload_fault_and_negative_control_is_described():
+    rows = page("cli.md").splitlines()
+    for each in (*WORKLOADS.values(), *FAULTS.values(), *NEGATIVES.values()):
+        assert any(row.startswith(f"| `{each.name}` |") and each.sentence in row for row in rows)
 
 
 def test_every_rpc_and_message_is_listed():

@@ -8,7 +8,10 @@ from typer.core import TyperGroup
 from typer.main import get_command
 
 from kvraft.cli.app import app
-from scripts.reference.markdown import fenced
+from kvraft_chaos.negatives.catalogue import NEGATIVES
+from kvraft_chaos.nemesis.plan import FAULTS
+from kvraft_chaos.workloads.catalogue import WORKLOADS
+from scripts.reference.markdown import fenced, table
 
 WIDTH = 100
 
@@ -23,6 +26,21 @@ def page() -> Iterator[str]:
     root = get_command(app)
     context = typer.Context(root, info_name="kvraft", terminal_width=WIDTH, **root.context_settings)
     yield from _sections(root, context)
+    yield from _chaos_catalogue()
+
+
+def _chaos_catalogue() -> Iterator[str]:
+    yield "## Chaos workloads"
+    yield "These are the values of `kvraft chaos run --workload`."
+    rows = ((f"`{it.name}`", str(it.clients), it.sentence) for it in WORKLOADS.values())
+    yield table(("workload", "clients", "what they do, and what must hold"), rows)
+    yield "## Chaos faults"
+    yield "These are the values of `kvraft chaos run --faults`."
+    yield table(("fault", "effect"), ((f"`{it.name}`", it.sentence) for it in FAULTS.values()))
+    yield "## Negative controls"
+    yield "These are the values of `kvraft chaos run --negative`."
+    rows = ((f"`{it.name}`", it.sentence, f"`{it.workload}`") for it in NEGATIVES.values())
+    yield table(("negative control", "bug", "workload"), rows)
 
 
 def _sections(command: Any, context: typer.Context) -> Iterator[str]:

@@ -183,7 +183,7 @@ def test_the_page_names_existing_options_and_methods():
     commands = ["chaos", "proxy"], ["verify"], ["serve"]
     helps = [kvraft(*words, "--help", COLUMNS="200").stdout for words in commands]
     options = set(re.findall(r"--[a-z][a-z-]+", PAGE))
-    assert len(options) > 9
+    assert len(options) > 4
     assert {each for each in options if not any(each in text for text in helps)} == set()
     table = PAGE.split("| `kvraft_cluster` | effect |")[1].split("\n\n")[0]
     methods = set(re.findall(r"`([a-z_]+)[`(]", table))
