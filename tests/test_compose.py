@@ -1,9 +1,9 @@
-"""The container files agree with the code. No engine is needed, except for the last test."""
+"""The container files agree with the code. tests/containers runs them on an engine."""
 
 import json
+import os
 import re
 import resource
-import shutil
 import signal
 import socket
 import subprocess
@@ -15,21 +15,17 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 
-import grpc
 import pytest
 import trustme
 import yaml
-from containers import docker_compose
+from docker_sandbox import has_compose
 from processes import serve
 
 from kvraft import config
 from kvraft.cli.admin import local_cluster
-from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_chaos import compose
 from kvraft_chaos.machine import free_base_port, wait_until
-from kvraft_chaos.proxies import Proxies
-from kvraft_chaos.topology import NODES, around, client_link, peer_link, peer_links
-from kvraft_client import rpc
+from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 
 ROOT = Path(__file__).resolve().parents[1]
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
@@ -163,7 +159,12 @@ def test_toxiproxy_is_pinned_and_reads_the_list():
 
 @pytest.mark.parametrize("profiles", ["", "chaos", "dev", "chaos,dev"])
 def test_compose_reads_the_file_as_these_tests_do(profiles):
-    done = docker_compose("config", "--format", "json", folder=ROOT, COMPOSE_PROFILES=profiles)
+    if not has_compose():
+        pytest.skip("docker compose is not installed")
+    done = subprocess.run(
+        ["docker", "compose", "config", "--format", "json"], check=False, capture_output=True,
+        text=True, cwd=ROOT, env={**os.environ, "COMPOSE_PROFILES": profiles},
+    )  # fmt: skip
     if profiles == "chaos,dev":
         assert (done.returncode, "set COMPOSE_PROFILES=chaos" in done.stderr) == (1, True)
         return
@@ -409,74 +410,3 @@ def test_the_check_takes_little_processor_time(container, live):
     for _ in range(count):
         assert checked(process).returncode == 0
     assert (used_s() - before) / count < 0.030
-
-
-# -- With an engine
-
-
-def engine():
-    """The compose command where an engine answers, else None."""
-    for program in (["docker", "compose"], ["podman", "compose"]):
-        if shutil.which(program[0]) is None:
-            continue
-        for probe in ([program[0], "info"], [*program, "version"]):
-            if subprocess.run(probe, check=False, capture_output=True, timeout=30).returncode:
-                break
-        else:
-            return program
-    return None
-
-
-def compare_and_set(port, value, *, absent):
-    """Through the client port of one node."""
-    expect = kv_pb2.Expect(absent=True) if absent else kv_pb2.Expect(value=b"before")
-    request = kv_pb2.CompareAndSetRequest(key=b"seat", value=value, expect=expect)
-    method = rpc.COMPARE_AND_SET
-    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-        call = channel.unary_unary(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )
-        return call(request, timeout=10).succeeded
-
-
-def leading(port):
-    method = rpc.STATUS
-    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-        call = channel.unary_unary(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )
-        return call(cluster_pb2.StatusRequest(), timeout=5).role == cluster_pb2.ROLE_LEADER
-
-
-@pytest.mark.compose
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_three_containers_survive_the_isolation_of_their_leader(monkeypatch):
-    program = engine()
-    if program is None:
-        pytest.skip("no container engine with compose answers on this machine")
-    monkeypatch.setenv("COMPOSE_PROFILES", "chaos")
-    command = [
-        *program,
-        "--project-name",
-        "kvraft-test",
-        "--file",
-        str(ROOT / "docker-compose.yml"),
-    ]
-    ports = {node: compose.client_link_port(node) for node in NODES}
-    try:
-        subprocess.run([*command, "up", "--build", "--detach", "--wait"], check=True, timeout=480)
-        wait_until(lambda: any(leading(port) for port in ports.values()), 20, "a leader")
-        assert compare_and_set(ports["n1"], b"before", absent=True)
-        (leader,) = [node for node in NODES if leading(ports[node])]
-        others = [node for node in NODES if node != leader]
-        Proxies("http://127.0.0.1:8474").cut_silent(*around(leader))
-        wait_until(lambda: any(leading(ports[node]) for node in others), 10, "a new leader")
-        assert compare_and_set(ports[others[0]], b"after", absent=False)
-    finally:
-        down = [*command, "down", "--volumes", "--timeout", "5"]
-        subprocess.run(down, check=True, timeout=120)

@@ -1,0 +1,308 @@
+"""Runs the manual's Docker commands on the engine that `docker` reaches."""
+
+import json
+import re
+import shutil
+import subprocess
+
+import docker_pages as shown
+import pytest
+import yaml
+from docker_pages import ROOT
+from docker_sandbox import Sandbox, has_engine
+from released import text_of
+from waiting import until
+
+from benchmarks.releases import LAST_RELEASE, RELEASES
+from kvraft.core.versions import NEWEST_VERSION
+from kvraft_client import Client
+
+pytestmark = pytest.mark.timeout(1_800)
+
+NODES = ("n1", "n2", "n3")
+LIMIT_S = 120.0
+"""For nodes on a busy machine."""
+(BASE_IMAGE,) = set(re.findall(r"^FROM (\S+)", shown.page("Dockerfile"), re.MULTILINE))
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory):
+    """An image of this checkout. The tests' builds reuse its layers, and the application's."""
+    if not has_engine():
+        pytest.skip("`docker` reaches no engine, or has no Compose")
+    sandbox = Sandbox(tmp_path_factory.mktemp("image"))
+    try:
+        write_project(sandbox)
+        sandbox.type(f"{shown.BUILD}docker compose build app")
+        yield sandbox.renamed(shown.BUILD.split()[3])
+    finally:
+        sandbox.close()
+
+
+@pytest.fixture
+def sandbox(image, tmp_path):
+    sandbox = Sandbox(tmp_path)
+    yield sandbox
+    print(sandbox.logs())  # noqa: T201 - pytest shows the logs if the test has failed
+    sandbox.close()
+    sandbox.as_root(f"chown -R --reference '{tmp_path}' .", image)
+
+
+def kvraft(sandbox, words, node="n1"):
+    return sandbox.run(f"docker compose exec -T {node} kvraft --timeout {LIMIT_S} {words}")
+
+
+def wait_until_whole(sandbox):
+    """Wait until all three nodes vote, and have the same data."""
+
+    def roles():
+        status = sandbox.run("docker compose exec -T n1 kvraft status -o json 2>&-", check=False)
+        return sorted(str(node["role"]) for node in json.loads(status or "{}").get("nodes", ()))
+
+    until(lambda: roles() == ["follower", "follower", "leader"], LIMIT_S)
+    for node in NODES:
+        kvraft(sandbox, f"--endpoints {node}:4379 list --limit 1", node)
+    assert len(json.loads(kvraft(sandbox, "hash -o json"))["hashes"]) == len(NODES)
+
+
+def orders(sandbox):
+    return re.findall(r"orders/\d+", kvraft(sandbox, "list --prefix orders/"))
+
+
+def wait_for_log(sandbox, service, text):
+    until(lambda: text in sandbox.run(f"docker compose logs {service}"), LIMIT_S)
+
+
+# -- docs/compose.md
+
+
+def write_project(sandbox):
+    """Save the page's files. The project also gets a database with a volume."""
+    project = yaml.safe_load(shown.PROJECT)
+    project["volumes"]["database"] = None
+    project["services"]["database"] = {
+        "image": BASE_IMAGE,
+        "command": ["sleep", "infinity"],
+        "init": True,
+        "volumes": ["database:/named"],
+    }
+    sandbox.write("compose.yaml", yaml.safe_dump(project))
+    sandbox.write("restore.yaml", shown.FOR_RESTORE)
+    sandbox.write("tls.yaml", shown.FOR_TLS)
+    sandbox.write("app.py", shown.APPLICATION)
+    # The engine has kvraft's base image already, and need not download another one.
+    sandbox.write("Dockerfile", re.sub(r"^FROM \S+", f"FROM {BASE_IMAGE}", shown.APPLICATION_IMAGE))
+
+
+@pytest.fixture
+def shop(sandbox):
+    """The page's project after its first start, with the key orders/1."""
+    write_project(sandbox)
+    sandbox.type(shown.BUILD)
+    assert "n3:4379" in sandbox.type(shown.FIRST_START)
+    kvraft(sandbox, "put orders/1 paid")
+    wait_for_log(sandbox, "app", "seen orders/1")
+    return sandbox
+
+
+def test_the_restore_replaces_the_store_and_keeps_the_volumes_of_other_services(shop):
+    database = "docker compose exec -T database"
+    shop.write("compose.override.yaml", "services: {database: {volumes: [/anonymous]}}")
+    shop.run("docker compose up --detach database")
+    shop.run(f"{database} touch /named/rows /anonymous/rows")
+    assert "/backup.kvraft is intact: 2 keys" in shop.type(shown.BACKUP)
+    (shop.folder / "backup.kvraft").chmod(0o644)
+    kvraft(shop, "put orders/2 paid")
+
+    shop.type(shown.RESTORE)
+
+    shop.run(f"{database} ls /named/rows /anonymous/rows")
+    wait_until_whole(shop)
+    assert orders(shop) == ["orders/1"]
+    kvraft(shop, "put orders/3 paid")
+    wait_for_log(shop, "app", "seen orders/3")
+
+
+def identities(sandbox):
+    """Return the host name and the address of each node."""
+    fields = "{{.Config.Hostname}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+    containers = " ".join(f"$(docker compose ps --quiet {node})" for node in NODES)
+    lines = sandbox.run(f"docker inspect --format '{fields}' {containers}").splitlines()
+    return [line.split() for line in lines]
+
+
+def test_recreated_containers_restart_unattended_with_all_data(shop):
+    before = identities(shop)
+    shop.run("docker compose down")
+    for _ in NODES:  # other containers take the nodes' addresses
+        shop.run("docker compose run --detach database")
+    shop.run("docker compose up --detach --wait")
+    for old, new in zip(before, identities(shop), strict=True):
+        assert set(old).isdisjoint(new)
+    wait_until_whole(shop)
+
+    for number, restart in enumerate(
+        (
+            "docker compose up --detach --wait --force-recreate",
+            "docker compose kill n1 n2 n3; docker compose up --detach --wait --force-recreate",
+        ),
+        start=2,
+    ):
+        kvraft(shop, f"put orders/{number} paid")
+        shop.run(restart)
+        wait_until_whole(shop)
+    kvraft(shop, "put orders/4 paid")
+
+    shop.run("docker compose down; docker compose up --detach --wait n1 n3")  # a bare majority
+    assert orders(shop) == [f"orders/{number}" for number in (1, 2, 3, 4)]
+
+
+def test_a_lost_volume_is_replaced(shop):
+    shop.type(shown.LOST_VOLUME)
+    wait_for_log(shop, "n2", "n2 is a full member again")
+    wait_until_whole(shop)
+
+    shop.run("docker compose stop n3")
+    kvraft(shop, "put orders/2 paid")
+    assert orders(shop) == ["orders/1", "orders/2"]
+
+
+def test_the_last_release_is_upgraded_on_its_volumes(sandbox, tmp_path_factory):
+    old_page = text_of(LAST_RELEASE, shown.COMPOSE)
+    checkout = tmp_path_factory.mktemp("release")
+    archive = ["git", "archive", "-o", checkout / "release.tar", RELEASES[LAST_RELEASE]]
+    subprocess.run(archive, cwd=ROOT, check=True)
+    subprocess.run(["tar", "-xf", "release.tar"], cwd=checkout, check=True)
+    write_project(sandbox)
+    sandbox.type(shown.BUILD, checkout)
+    sandbox.type(shown.only(shown.blocks(old_page, "sh"), "kvraft status"))
+    kvraft(sandbox, "put orders/1 paid")
+    old_version = kvraft(sandbox, "--version")
+
+    assert "version in use" in sandbox.type(shown.UPGRADE)
+
+    assert old_version not in {kvraft(sandbox, "--version", node) for node in NODES}
+    until(lambda: f"version in use: {NEWEST_VERSION}\n" in kvraft(sandbox, "upgrade"), LIMIT_S)
+    kvraft(sandbox, "put orders/2 paid")
+    wait_for_log(sandbox, "app", "seen orders/2")
+    sandbox.run("docker compose down; docker compose up --detach --wait")
+    wait_until_whole(sandbox)
+    assert orders(sandbox) == ["orders/1", "orders/2"]
+
+
+def test_tls_is_enabled_and_renewed(shop, image):
+    script = shown.CERTIFICATES.replace("IP:10.0.0.$n", "DNS:n$n")
+    shop.type(f"mkdir tls && cd tls\n{script}")
+    shop.as_root(shown.OWNER.removeprefix("sudo "), image)
+    files = {"ca": "clients-ca.pem", "cert": "alice.pem", "key": "alice.key"}
+    options = ", ".join(f'{name}="/run/secrets/{file}"' for name, file in files.items())
+    shop.write("app.py", shown.APPLICATION.replace("timeout=30", f"timeout=30, {options}"))
+
+    shop.type(shown.WITH_TLS)
+    shop.type(shown.RENEW_CERTIFICATES)
+
+    wait_until_whole(shop)
+    assert "TLS until" in kvraft(shop, "status")
+    kvraft(shop, "put orders/2 paid")
+    wait_for_log(shop, "app", "seen orders/2")
+    assert orders(shop) == ["orders/1", "orders/2"]
+
+
+# -- docker-compose.yml, as README.md and docs/chaos.md use it
+
+
+@pytest.fixture
+def checkout(sandbox):
+    """The Compose files of this checkout."""
+    text = shown.page("docker-compose.yml").replace("build: .", f"build: {json.dumps(str(ROOT))}")
+    sandbox.write("docker-compose.yml", text)
+    shutil.copytree(ROOT / "docker", sandbox.folder / "docker")
+    for file in (ROOT / "docker").glob("*.env"):
+        sandbox.write(f"docker/{file.name}", file.read_text())
+    return sandbox
+
+
+def test_the_quick_start_serves_clients_on_the_host(checkout):
+    status = checkout.type(shown.QUICK_START)
+    assert all(endpoint in status for endpoint in ("n1:4379", "n2:4389", "n3:4399"))
+    assert "deletes it" not in status
+    endpoints = checkout.renamed("127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
+    with Client(endpoints, timeout=LIMIT_S) as kv:
+        kv.put("seat/14C", "alice")
+
+    checkout.run("docker compose down")
+    checkout.type(shown.QUICK_START)
+
+    with Client(endpoints, timeout=LIMIT_S) as kv:
+        assert kv.get("seat/14C").value == b"alice"
+
+
+def test_the_chaos_run_injects_faults_into_the_containers(checkout):
+    proxy = yaml.safe_load(shown.page("docker-compose.yml"))["services"]["toxiproxy"]["image"]
+    fetch = f"docker image inspect {proxy} || docker pull {proxy} || echo unavailable"
+    if checkout.run(fetch).endswith("unavailable\n"):
+        pytest.skip(f"the engine cannot pull {proxy}")
+    checkout.type(shown.WITH_PROXIES)
+
+    checkout.type(
+        f"{shown.CHAOS_RUN.strip()} --out run --seed 1 --faults isolate-leader,kill,pause"
+    )
+
+    faults = (checkout.folder / "run/faults.jsonl").read_text()
+    assert "isolate-leader" in faults
+
+
+# -- docs/nodes.md
+
+
+def test_a_container_runs_a_node_on_the_network_and_disk_of_its_machine(sandbox, image):
+    settings = 'name = "n1"\nsingle = true\nrejoin = false\nlisten = "127.0.0.1:4379"\n'
+    sandbox.write("kvraft.toml", f'{settings}data_dir = "/var/lib/kvraft"\n')
+    (sandbox.folder / "kvraft.toml").chmod(0o644)
+    build, install, run = shown.ON_A_MACHINE.split("\n", 2)
+    sandbox.type(build)
+    sandbox.as_root(install.replace("/var/lib/kvraft", "kvraft"), image)
+    run, mounts = re.subn(r"--volume /(etc|var/lib)/", '--volume "$PWD"/', run)
+    assert mounts == run.count("--volume")
+    endpoint = sandbox.renamed("127.0.0.1:4379")
+
+    sandbox.type(run)
+    with Client(endpoint, timeout=LIMIT_S) as kv:
+        kv.put("seat/14C", "alice")
+    sandbox.run(f"docker stop {sandbox.name}; docker rm {sandbox.name}")
+    sandbox.type(run)
+
+    with Client(endpoint, timeout=LIMIT_S) as kv:
+        assert kv.get("seat/14C").value == b"alice"
+
+
+def test_the_image_runs_a_trial_store_on_a_volume(sandbox):
+    sandbox.type(shown.ON_A_MACHINE.splitlines()[0])
+    for count in (b"1", b"2"):
+        sandbox.type(shown.TRIAL.replace("docker run", "docker run --detach --name kvraft"))
+        with Client(sandbox.renamed("127.0.0.1:4379"), timeout=LIMIT_S) as kv:
+            assert kv.update("starts", "value += 1").entry.value == count
+            assert kv.status()[0].problems == ()
+        sandbox.run(f"docker rm --force {sandbox.name}")
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        ("--tmpfs /tmp", "DATA_IN_MEMORY"),
+        ("", "DATA_IN_CONTAINER"),
+        ("--init", "DATA_IN_CONTAINER"),
+    ],
+)
+def test_a_data_directory_without_a_volume_gets_a_warning(sandbox, image, options, code):
+    if code == "DATA_IN_CONTAINER" and "overlay" not in sandbox.run("docker info -f {{.Driver}}"):
+        pytest.skip("only an overlay file system is recognized as a container's writable layer")
+    serve = "serve --single --rejoin false --data-dir /tmp/data --listen 0.0.0.0:4379"
+    sandbox.type(
+        f"docker run --detach --name kvraft -p 127.0.0.1:4379:4379 {options} {image} {serve}"
+    )
+
+    with Client(sandbox.renamed("127.0.0.1:4379"), timeout=LIMIT_S) as kv:
+        kv.put("seat/14C", "alice")
+        assert [each.code for each in kv.status()[0].warnings] == [code]
+    assert "WARNING the data directory /tmp/data" in sandbox.logs()

@@ -1,0 +1,41 @@
+"""The Docker commands and files that the manual shows."""
+
+import re
+from pathlib import Path
+
+from doc_examples import blocks
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def page(name):
+    return (ROOT / name).read_text()
+
+
+def only(texts, word):
+    """Return the one text that contains a word."""
+    (text,) = [each for each in texts if word in each]
+    return text
+
+
+def inline(name):
+    """Return the Docker command that a page shows within a sentence."""
+    (command,) = re.findall(r"`([^`\n]*docker (?:run|compose up) [^`\n]*)`", page(name))
+    return command
+
+
+COMPOSE = "docs/compose.md"
+BUILD, FIRST_START, BACKUP, RESTORE, LOST_VOLUME, UPGRADE, OWNER, WITH_TLS = blocks(
+    page(COMPOSE), "sh"
+)
+RENEW_CERTIFICATES = inline(COMPOSE)
+PROJECT, FOR_RESTORE, FOR_TLS = blocks(page(COMPOSE), "yaml")
+(APPLICATION,) = blocks(page(COMPOSE), "python")
+(APPLICATION_IMAGE,) = blocks(page(COMPOSE), "dockerfile")
+CERTIFICATES = only(blocks(page("docs/tls.md"), "sh"), "openssl req")
+
+QUICK_START = only(blocks(page("README.md"), "sh"), "docker")
+ON_A_MACHINE = only(blocks(page("docs/nodes.md"), "sh"), "docker")
+TRIAL = inline("docs/nodes.md")
+WITH_PROXIES = inline("docs/chaos.md")
+CHAOS_RUN = only(blocks(page("docs/chaos.md"), "console"), "docker").removeprefix("$ ")

@@ -1,0 +1,77 @@
+"""Checks of the manual's Docker commands that need no engine. `make containers` runs them."""
+
+import re
+import tomllib
+
+import docker_pages as shown
+import pytest
+import yaml
+from command_line import kvraft
+from docker_pages import ROOT
+from docker_sandbox import Sandbox
+
+from kvraft import config
+
+PROJECT = yaml.safe_load(shown.PROJECT)
+NODES = ("n1", "n2", "n3")
+COMMANDS = (
+    shown.BUILD, shown.FIRST_START, shown.BACKUP, shown.RESTORE, shown.LOST_VOLUME, shown.UPGRADE,
+    shown.WITH_TLS, shown.RENEW_CERTIFICATES, shown.QUICK_START, shown.ON_A_MACHINE, shown.TRIAL,
+    shown.WITH_PROXIES, shown.CHAOS_RUN,
+)  # fmt: skip
+
+
+def test_every_docker_command_of_the_manual_is_known_to_the_container_tests():
+    pages = [ROOT / "README.md", *ROOT.glob("docs/*.md")]
+    text = "\n".join(page.read_text() for page in pages if page.name != "kubernetes.md")
+    found = re.findall(r"\bdocker (?:build|compose|run|volume) [^`\n]+", text)
+
+    assert len(found) > 25
+    assert [line for line in found if not any(line in each for each in COMMANDS)] == []
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_the_server_accepts_the_settings_of_the_project(node):
+    service = PROJECT["services"][node]
+    variables = service["environment"] | {"KVRAFT_CLUSTER": PROJECT["name"]}
+    verb, *flags = yaml.safe_load(shown.FOR_RESTORE)["services"][node]["command"]
+
+    settings = config.load([], variables)
+    assert (settings.name, settings.rejoin, tuple(settings.peers)) == (node, True, NODES)
+    assert service["volumes"] == [f"{node}:{settings.data_dir}"]
+    assert (verb, str(config.load(flags, variables).restore)) == ("serve", "/backup.kvraft")
+
+
+def test_the_commands_in_containers_exist():
+    found = re.findall(r"compose exec (?:-T )?\S+ kvraft ([^|>\n]+)", "\n".join(COMMANDS))
+
+    assert len(found) > 5
+    for line in found:
+        assert kvraft(*line.replace("$node", "n1").split(), "--help").exit_code == 0, line
+
+
+def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():
+    (removed,) = re.findall(r"docker volume rm (.*)", shown.RESTORE)
+
+    assert removed.split() == [f"{PROJECT['name']}_{node}" for node in NODES]
+    assert not re.search(r"\b(down|prune)\b|--volumes", "\n".join(COMMANDS))
+
+
+def test_the_image_of_the_application_finds_the_client():
+    made = shown.page("Dockerfile")
+    project = tomllib.loads(shown.page("pyproject.toml"))["project"]
+    tag = ".".join(project["version"].split(".")[:2])
+
+    assert shown.BUILD.split()[3] == f"kvraft:{tag}"
+    assert f"\nCOPY --from=kvraft:{tag} /opt/kvraft/wheels /wheels\n" in shown.APPLICATION_IMAGE
+    assert "cp -r /wheels /opt/kvraft/wheels\n" in made
+    assert "COPY --from=build /opt/kvraft /opt/kvraft\n" in made
+
+
+@pytest.mark.parametrize("command", ["docker volume rm shop_n1 other_n2", "docker build --tag a ."])
+def test_the_container_tests_refuse_to_touch_foreign_objects(tmp_path, monkeypatch, command):
+    sandbox = Sandbox(tmp_path)
+    monkeypatch.setattr(sandbox, "run", pytest.fail)
+
+    with pytest.raises(AssertionError, match="not renamed"):
+        sandbox.type(command)
