@@ -41,7 +41,7 @@ def bootstrap_after_dns(
             return
         for obstacle in after:
             if obstacle not in told:
-                tell(f"waiting for up to {WAIT_S:g} s, because {obstacle}")
+                tell(f"waiting for up to {WAIT_S:g} s: {obstacle}")
         before, told = after, {*told, *after}
         time.sleep(POLL_S)
 

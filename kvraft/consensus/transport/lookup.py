@@ -21,12 +21,11 @@ class Lookup:
         self._known: Sequence[Address] = ()
         self._asking: asyncio.Task[None] | None = None
         self._is_name = at.is_named
-        self._was_asked = False
 
     @property
     def is_unresolved(self) -> bool:
-        """Whether the host is a name that was looked up, but has never resolved."""
-        return self._was_asked and not self._known
+        """Whether the host is a name that has never resolved."""
+        return self._is_name and not self._known
 
     @property
     def hosts(self) -> list[str]:
@@ -39,7 +38,7 @@ class Lookup:
             return [self._at]
         if self._asking is None:  # one lookup at a time, because each lookup blocks a thread
             self._asking = asyncio.create_task(self._ask(), name=f"look up {self._at.host}")
-        asking, self._was_asked = self._asking, True
+        asking = self._asking
         await asyncio.wait([asking], timeout=self._patience_s if self._known else None)
         if asking.done():
             self._asking = None

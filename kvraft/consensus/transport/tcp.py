@@ -497,6 +497,12 @@ class Acceptor:
 # -- Dialling
 
 
+_SOURCE_DIALS = 5
+"""How often a peer's source address is dialled, each time after its host name has failed. The
+number is limited, because the source address may belong to a proxy or a NAT gateway.
+"""
+
+
 class Dialer:
     """Maintains the outbound connection to one peer, redialling whenever the connection is lost."""
 
@@ -508,8 +514,8 @@ class Dialer:
         self._urgent = asyncio.Event()
         self._without_tls: set[Address] = set()
         """The addresses at which to dial this peer without TLS, while TLS is optional."""
-        self._source: tuple[Address, str] | None = None
-        """The peer's address, and an IP address to try once in place of its host name."""
+        self._sources: dict[Address, list[str]] = {}
+        """For a host name, the IP address to use in each of the next dials; empty to use DNS."""
         self.connection: OutboundConnection | None = None
         self.failure: Problem | None = None
         """Why the last connection attempt failed; None if it succeeded or the peer refused it."""
@@ -532,7 +538,7 @@ class Dialer:
         """
         at, is_up = self._next_address, self.connection is not None and self.connection.up
         if source and at.is_named and announced == str(at) and not is_up:
-            self._source = at, source
+            self._sources = {at: ["", source] * _SOURCE_DIALS}
 
     def abort(self) -> None:
         """Stop dialling and close the connection. Consensus is notified asynchronously."""
@@ -565,7 +571,7 @@ class Dialer:
             self.connection = connection
             failure = await self._dial(connection)
             if failure is None:
-                self.failure = self._source = None
+                self.failure, self._sources = None, {}
                 up_at = now()
                 # Shield the future from cancellation, because `close` waits for it too.
                 await asyncio.shield(connection.lost)
@@ -595,8 +601,9 @@ class Dialer:
         return connection.handshake.result()  # the failure, or None if the handshake just succeeded
 
     def _take_source(self) -> list[Address]:
-        (at, source), self._source = self._source or (None, ""), None
-        is_new = at == self._address and source not in self._lookup.hosts
+        planned = self._sources.get(self._address)
+        source = planned.pop(0) if planned else ""
+        is_new = source and source not in self._lookup.hosts
         return [Address(source, self._address.port)] if is_new else []
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:

@@ -159,7 +159,7 @@ async def test_no_other_process_is_dialled_at_its_source_address(monkeypatch, ot
     async with running(a, b):
         await a.saw.until(lambda: a.saw.count("in up", "b"))
         failures = a.saw.count("dial failed", "b")
-        await a.saw.until(lambda: a.saw.count("dial failed", "b") > failures + 2)
+        await a.saw.until(lambda: a.saw.count("dial failed", "b") > failures + 3)
         assert a.saw.count("out up", "b") == 0
 
 
