@@ -51,9 +51,47 @@ async def main():
 asyncio.run(main())
 """
 
+SEVERAL_ADDRESSES = """
+import asyncio, sys
+from pathlib import Path
+from fake_node import NO_QUORUM, FakeNode, FakeStore
+from kvraft_chaos.machine import free_ports
+from kvraft_client import AsyncClient, Client
+
+hosts = ("127.0.0.2", "127.0.0.3")
+Path(sys.argv[1]).write_text("".join(f"{each} kvraft-nodes\\n" for each in hosts))
+(port,), store = free_ports(1), FakeStore()
+nodes = [FakeNode(f"n{each[-1]}", store, port, host=each) for each in hosts]
+
+async def main():
+    with Client(f"kvraft-nodes:{port}", timeout=50) as kv:
+        async with AsyncClient(f"kvraft-nodes:{port}", timeout=50) as other:
+            kv.put("a", "1")
+            await other.put("a", "1")
+            (first,) = (each for each in nodes if each.named("Put"))
+            first.has_quorum, first.script["Put"] = False, [NO_QUORUM] * 10_000
+            kv.put("a", "2")
+            await other.put("a", "2")
+
+try:
+    asyncio.run(main())
+finally:
+    for each in nodes:
+        each.stop()
+"""
+
 
 def test_a_client_follows_a_name_to_its_new_address(tmp_path):
     """It would take gRPC alone 30 s."""
+    run_with_own_hosts(SCRIPT, tmp_path)
+
+
+def test_a_client_tries_the_other_addresses_of_a_name(tmp_path):
+    """gRPC alone always connects to the first address that accepts the connection."""
+    run_with_own_hosts(SEVERAL_ADDRESSES, tmp_path)
+
+
+def run_with_own_hosts(script, tmp_path):
     hosts = tmp_path / "hosts"
     hosts.write_text("")
     apart = ["unshare", "--mount", "--propagation", "private"]
@@ -68,7 +106,7 @@ def test_a_client_follows_a_name_to_its_new_address(tmp_path):
         "sh",
         sys.executable,
         "-c",
-        SCRIPT,
+        script,
         str(hosts),
     ]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
