@@ -128,6 +128,38 @@ def a_lagging_member_prefers_the_newer_disk(world: World) -> Findings:
     return _keeps_serving(world, "B", "E")
 
 
+def _source_boots_first(cluster: Cluster, *up: str) -> Findings:
+    """Move C to a copy. After a power failure, start its source and the nodes `up`, and then C."""
+    world = cluster.world
+    world.crash("C")
+    old = world.leave_behind("C", world["C"].disk.copy_files())
+    world["C"].addresses = replace(old.addresses, own=cluster.new_address("C"))
+    world.restart("C")
+    world.run(SETTLE_S)
+    world.crash(*(name for name in up if name != "B"))  # so that only C can be elected
+    write = world.write("A")
+    world.until(lambda: write.acknowledged)
+    world.crash(*world.names)
+    old.start()
+    world.restart(*up)
+    world.run(1.0)
+    world.restart("C")
+    found = _keeps_serving(world, "B", "C")
+    return found | findings(refused=world["C"].refused_by("B"))
+
+
+@schedule(size=3, settings=REAL, seeds=(0, 1))
+def the_source_of_a_move_boots_before_the_moved_node(world: World) -> Findings:
+    return _source_boots_first(bootstrapped(world, "ABC"), "B")
+
+
+@schedule(size=5, settings=REAL, seeds=(0, 1))
+def a_member_that_missed_a_move_meets_the_source_first(world: World) -> Findings:
+    cluster = bootstrapped(world, "ABCDE")
+    world.crash("B")
+    return _source_boots_first(cluster, "B", "D")
+
+
 @schedule(size=3, settings=REAL)
 def a_newer_table_does_not_displace_a_working_member(world: World) -> Findings:
     """A clone's node shows a newer member table, while the cluster has a leader and afterwards."""
