@@ -5,17 +5,32 @@ from functools import partial
 from itertools import count
 
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.core.commands import Configure
+from kvraft.core.commands import Bootstrap, Configure, Member, MemberDisk
 from kvraft.core.members import voters, with_learners, without
 from kvraft.core.results import Refused
 from kvraft.replica.outcomes import Answer, Denied
+from kvraft.storage.directory import identity_of
+from kvraft.storage.errors import StorageError
+from kvraft.storage.node_metadata import read_metadata
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.applied_log import AppliedEntry
 from kvraft_chaos.simulation.campaign import PATIENCE
 from kvraft_chaos.simulation.client_process import application
+from kvraft_chaos.simulation.disk import SimulatedDisk
+from kvraft_chaos.simulation.node import SimulatedNode
+from kvraft_chaos.simulation.node_log import DATA
 from kvraft_chaos.simulation.world import World
 
 Change = Callable[[Configure], Configure | Refused]
+
+
+def disk_ids(disk: SimulatedDisk) -> set[int]:
+    """Return the earlier, current and pending IDs of the data directory on a disk."""
+    try:
+        metadata = read_metadata(disk, DATA)
+        return {identity_of(disk, DATA).disk_id, *metadata.disk_ids, metadata.next_disk_id} - {0}
+    except StorageError:
+        return set()
 
 
 class Cluster:
@@ -32,6 +47,14 @@ class Cluster:
         """
         self.listed = Configure(0, ())
         """The newest membership configuration that any node has applied."""
+        self.disks: dict[str, int] = {}
+        """The disk ID that the applied log records for each member."""
+        self.listeners: list[Callable[[Configure, Configure, int], None]] = []
+        """Callbacks that get the old and the new configuration, and the log index of the change."""
+        self.former_members: set[str] = set()
+        """The names that have been removed from the cluster at any time."""
+        self.dead: set[str] = set()
+        """The members whose machines have failed, and stay off while they are being replaced."""
         self._first = tuple(first)
         self._numbers = count(1)
         addresses = {name: self.new_address(name) for name in world.names}
@@ -55,11 +78,63 @@ class Cluster:
         """The names of the voters."""
         return voters(self.listed) or {*self._first}
 
+    @property
+    def awaited(self) -> set[str]:
+        """The names of the new members of all unfinished replacements."""
+        return {each.new for each in self.listed.replacements}
+
+    @property
+    def free(self) -> list[str]:
+        """The names that a new member can have."""
+        taken = {*self.members, *self.awaited}
+        return [name for name in self.world.names if name not in taken]
+
     def _on_applied(self, applied: AppliedEntry) -> None:
-        for command in applied.entry.commands:
+        for command, result in zip(applied.entry.commands, applied.results, strict=True):
             if isinstance(command, Configure):
                 self._check(command)
-                self.listed = command
+                self._configure(command, applied.index)
+            elif isinstance(command, Bootstrap) and not self.disks:
+                self.disks = {member.name: member.disk_id for member in command.members}
+            elif isinstance(command, MemberDisk) and not isinstance(result, Refused):
+                self._record(command.member)
+
+    def _configure(self, new: Configure, index: int) -> None:
+        before, names = self.listed, self.members
+        self.listed = new
+        self.world.shared.trace(f"entry {index}: {new}")
+        for name in {*names} - {*self.members}:
+            self.former_members.add(name)
+            self.disks.pop(name, None)
+            self.world[name].replaced = False
+        for listener in self.listeners:
+            listener(before, new, index)
+
+    def _record(self, member: Member) -> None:
+        self.disks[member.name] = member.disk_id
+        owner = self.old_machine_of(member.name)
+        self.world.shared.trace(f"{member} is recorded: {owner.machine if owner else member.name}")
+        if member.disk_id:
+            self.world[member.name].replaced = owner is not None
+
+    def old_machine_of(self, name: str) -> SimulatedNode | None:
+        """Return the old machine that has a member's recorded disk instead of the member."""
+        recorded = self.disks.get(name)
+        if recorded in disk_ids(self.world[name].disk):
+            return None
+        namesakes = [old for old in self.world.old_machines.values() if old.name == name]
+        return next((old for old in namesakes if recorded in disk_ids(old.disk)), None)
+
+    def bring_back(self, name: str) -> None:
+        """Start the machine of a dead member again, unless a new machine has taken its name."""
+        if name not in self.dead or name not in self.world.nodes:
+            return
+        self.dead.remove(name)
+        self.in_use.add(name)
+        if self.world[name].process is None and self.world[name].start():
+            self.world.shared.trace(f"{name} comes back")
+            if name not in self.members:
+                self.world.shared.count("removed_members_revived")
 
     def _check(self, new: Configure) -> None:
         shared, names = self.world.shared, {peer.name for peer in new.peers}
@@ -91,6 +166,7 @@ class Cluster:
         node.peers, node.rejoin = (), True
         node.addresses = Addresses(self.new_address(name), join=self.world[member].addresses.own)
         self.in_use.add(name)
+        self.dead.discard(name)
         return node.addresses.own
 
     def ask(self, at: str, change: Change) -> list[Answer | Denied | Refused]:

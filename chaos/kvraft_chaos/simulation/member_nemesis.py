@@ -5,20 +5,47 @@ only two rules from the manual: at most one disk is lost at a time, and a node t
 address knows the address of another member.
 """
 
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from kvraft.consensus.membership.addresses import Addresses
+from kvraft.core.commands import Outcome
+from kvraft.core.results import Refused
+from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
-from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.availability import AvailabilityCheck
+from kvraft_chaos.simulation.chance import SHARES, Chance
 from kvraft_chaos.simulation.member_cluster import Cluster
 from kvraft_chaos.simulation.nemesis import Fault, Nemesis
 from kvraft_chaos.simulation.node import SimulatedNode
+from kvraft_chaos.simulation.promotions import PromotionCheck
 from kvraft_chaos.simulation.world import World
 
 MACHINES: Final = 7
+SUSPENDED_S: Final = 0.1
+"""Interval at which a postponed action checks whether faults are still suspended."""
+FREE_BYTES: Final = (3_000, 20 << 20, 20 << 20)
+"""Free space of a learner's full disk. The node soon exits with the smaller amount. With the larger
+amount, it would work for a while as a voter.
+"""
+
+
+@dataclass(slots=True)
+class Request:
+    """A request to remove or replace a member."""
+
+    until: float
+    """The time after which the operator assumes that a request with an unknown outcome failed."""
+    outcomes: Sequence[Answer | Denied | Refused]
+
+    def is_open(self, now: float) -> bool:
+        """Return whether the request may still change the membership."""
+        is_known = any(
+            not isinstance(it, Denied) or it.outcome is not Outcome.UNKNOWN for it in self.outcomes
+        )
+        return now <= self.until and not is_known
 
 
 class MemberNemesis(Nemesis):
@@ -37,15 +64,36 @@ class MemberNemesis(Nemesis):
         """Target cluster size. Up to this size the operator mostly adds members, and above it the
         operator mostly removes members.
         """
-        self._removed_at = float("-inf")
+        self._requests: list[Request] = []
+        self._shares: dict[Callable[[], None], int] = {}
+        """The factor by which this run multiplies the frequency of each of the operator's steps."""
+        self.availability = AvailabilityCheck(cluster)
+        self._promotions = PromotionCheck(cluster)
 
     # -- faults
     def schedule(self, plan: Sequence[Fault]) -> None:
         """Schedule the faults, and start the simulated operator."""
         super().schedule(plan)
+        self._shares = {step: self._chance.pick(SHARES) for step in self._steps()}
+        self._shares[self._add] = 1
+        self.availability.poll()
+        self._promotions.poll()
         self._operate()
 
+    def _after(self, seconds: float, action: Callable[[], object]) -> None:
+        """Schedule an action, which waits while the availability check suspends the faults."""
+
+        def due() -> None:
+            if self.availability.suspends_faults:
+                self._after(SUSPENDED_S, action)
+            else:
+                action()
+
+        super()._after(seconds, due)
+
     def _begin(self, fault: Fault) -> None:
+        if self._is_over:  # the fault was postponed beyond the end of the run
+            return
         used = sorted(self._cluster.in_use)
         others = [name for name in self._world.names if name not in used]
         aimed = self._chance.sample(used, len(used)) + others
@@ -66,14 +114,28 @@ class MemberNemesis(Nemesis):
 
     def _may_lose_a_disk(self) -> bool:
         """Whether the simulator may destroy a node's disk now. This requires at least three voters,
-        all members healthy, and no member removal in progress.
+        all members healthy, and no removal or replacement in progress.
         """
-        nodes = [self._world[name] for name in self._cluster.members]
-        is_quiet = self._world.now > self._removed_at + 2 * DEADLINE
+        cluster = self._cluster
         return (
-            is_quiet
-            and len(self._cluster.voters) >= 3
-            and self._cluster.is_recorded(self._cluster.members)
+            self._is_quiet()
+            and len(cluster.voters) >= 3
+            and cluster.is_recorded(cluster.members)
+            and self._are_healthy(cluster.members)
+        )
+
+    def _is_requesting(self) -> bool:
+        self._requests = [each for each in self._requests if each.is_open(self._world.now)]
+        return bool(self._requests)
+
+    def _is_quiet(self) -> bool:
+        """Return whether no removal and no replacement is in progress."""
+        return not (self._is_requesting() or self._cluster.listed.replacements)
+
+    def _are_healthy(self, names: Iterable[str]) -> bool:
+        nodes = [self._world[name] for name in names]
+        return (
+            not any(each.disk_lost for each in nodes)
             and all(each.process is not None and each.process.is_member() for each in nodes)
             and all(each.voters == self._cluster.voters for each in nodes)
         )
@@ -108,10 +170,20 @@ class MemberNemesis(Nemesis):
     def _operate(self) -> None:
         if self._is_over:
             return
-        small = len(self._cluster.members) <= self._size
-        steps = [self._add] * (5 if small else 1) + [self._remove] * (2 if small else 5)
-        self._chance.pick([*steps, self._move, self._move_all_now_and_then])()
+        weights = {step: weight * self._shares[step] for step, weight in self._steps().items()}
+        self._chance.pick([step for step, weight in weights.items() for _ in range(weight)])()
         self._after(self._chance.waiting_time(self._pause_s), self._operate)
+
+    def _steps(self) -> dict[Callable[[], None], int]:
+        """Return the steps that the operator can take, with their relative frequencies."""
+        small = len(self._cluster.members) <= self._size
+        return {
+            self._add: 5 if small else 1,
+            self._remove: 2 if small else 5,
+            self._move: 1,
+            self._move_all_now_and_then: 1,
+            self._fill_a_learner: 1,
+        }
 
     def _anybody(self) -> str:
         leader = self._world.leader()
@@ -124,7 +196,7 @@ class MemberNemesis(Nemesis):
         log records for it.
         """
         cluster = self._cluster
-        is_whole = not any(self._world[name].disk_lost for name in cluster.voters)
+        is_whole = not any(self._world[it].disk_lost or it in cluster.dead for it in cluster.voters)
         return is_whole and cluster.is_recorded(cluster.voters)
 
     def _add(self) -> None:
@@ -132,27 +204,47 @@ class MemberNemesis(Nemesis):
         may start late or never.
         """
         cluster, chance = self._cluster, self._chance
-        free = [name for name in self._world.names if name not in cluster.members]
-        names = chance.sample(free, min(len(free), chance.pick((1, 1, 2))))
+        names = chance.sample(cluster.free, min(len(cluster.free), chance.pick((1, 1, 2))))
         for name in names:
             node = self._world[name]
             if node.process is None or chance.happens(0.3):
-                cluster.join(name, chance.pick(sorted(cluster.voters)))
+                self._join(name)
                 self._after(chance.pick((0.0, 0.0, 0.0, 1.0, 8.0)), partial(self._start, node))
-                node.refusal = None
         if names:
             cluster.add(self._anybody(), *names)
 
+    def _join(self, name: str) -> None:
+        """Prepare a new machine, which sometimes has a full disk."""
+        others = sorted(self._cluster.voters - {name})
+        self._cluster.join(name, self._chance.pick(others))
+        self._world[name].refusal = None
+        if self._chance.happens(0.2):
+            self._fill(name)
+
+    def _fill_a_learner(self) -> None:
+        if learners := sorted({*self._cluster.members} - self._cluster.voters):
+            self._fill(self._chance.pick(learners))
+
+    def _fill(self, name: str) -> None:
+        if self._is_over:
+            return
+        seconds, left = self._chance.between(1.0, 6.0), self._chance.pick(FREE_BYTES)
+        self._world.shared.trace(f"{name} has {left} bytes free for {seconds:.1f} s")
+        self._disk_full(Fault(0.0, "disk_full", (name,), seconds, left))
+        self._promotions.note()
+
     def _remove(self) -> None:
-        if self._is_settled():
-            self._removed_at = self._world.now
-            name = self._chance.pick((*self._cluster.members, self._anybody()))
-            self._cluster.remove(self._anybody(), name)
+        """Remove any member. During a replacement, remove only a learner, which may cancel it."""
+        name = self._chance.pick((*self._cluster.members, self._anybody()))
+        is_replacing = self._cluster.listed.replacements
+        if self._is_settled() and not (is_replacing and name in self._cluster.voters):
+            outcomes = self._cluster.remove(self._anybody(), name)
+            self._requests.append(Request(self._world.now + 2 * DEADLINE, outcomes))
 
     def _move(self) -> None:
         """Restart a member at a new address, without reconfiguring the other nodes."""
         node = self._world[self._chance.pick(self._cluster.members)]
-        if self._is_settled() and self._world.now > self._removed_at + 2 * DEADLINE:
+        if self._is_settled() and self._is_quiet():
             self._relocate(node)
             self._point_to_a_member(node)
 
@@ -187,6 +279,7 @@ class MemberNemesis(Nemesis):
 
     def heal_everything(self) -> None:
         """Remove all faults. Machines that are not in use stay off."""
+        self.availability.stop()
         for name in self._machines.keys() - self._cluster.in_use:
             del self._world.nodes[name]
         super().heal_everything()

@@ -5,20 +5,45 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.settings import Switches
+from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
-from kvraft_chaos.simulation.campaign import PATIENCE, Campaign
+from kvraft_chaos.simulation.campaign import FINAL_IDENTITY, PATIENCE, Campaign
 from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.clients import Clients
 from kvraft_chaos.simulation.member_cluster import Cluster as Cluster  # noqa: PLC0414 - as released
 from kvraft_chaos.simulation.member_nemesis import MACHINES, MemberNemesis
 from kvraft_chaos.simulation.nemesis import CLIENTS, Fault, Nemesis
 from kvraft_chaos.simulation.node import Settings, SimulatedNode
+from kvraft_chaos.simulation.replacements import ReplacementNemesis
 from kvraft_chaos.simulation.workload_clients import WorkloadClients
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.world import STEP, World
 
 MEMBERS: Final = "members"
 """The `--workload` name that selects runs with membership changes."""
-COUNTED: Final = ("learners_added", "promotions", "removals", "moves", "removed_nodes_told")
+COUNTED: Final = (
+    "learners_added",
+    "promotions",
+    "removals",
+    "moves",
+    "removed_nodes_told",
+    "directories_copied",
+    "stale_copies",
+    "copies_while_a_voter_is_down",
+    "moves_confirmed",
+    "old_directories_revived",
+    "empty_machines_revived",
+    "removed_members_revived",
+    "power_cuts_with_old_machines_first",
+    "replacements",
+    "replacements_of_dead_members",
+    "leaders_crashed_in_replacements",
+    "new_machines_late",
+    "new_machines_wiped",
+    "learner_disks_filled",
+    "stalls_of_a_healthy_quorum",
+)
+"""The events that the report counts. A fault counts only if it found a target."""
 WITH_CLIENTS: Final = 16
 """One in this many seeds runs the full client workload. The other seeds send only occasional reads
 and writes.
@@ -43,11 +68,11 @@ class Probe:
     def go_on(self, until: float) -> None:
         """Send requests at random intervals until the simulated time `until`."""
         world = self._world
-        running = world.running()
+        running = [node for node in world.machines() if node.process is not None]
         if running:
             node = self._chance.pick(running)
             if self._chance.happens(0.6):
-                world.write(node.name)
+                world.write(node.machine)
             else:
                 node.post(partial(self._read, node, len(world.invariants.order)))
         if world.now < until:
@@ -56,7 +81,7 @@ class Probe:
     def _read(self, node: SimulatedNode, applied_anywhere: int) -> None:
         def confirmed(failure: object) -> None:
             if failure is None and len(node.applied) < applied_anywhere:
-                self._world.invariants.report("stale-read", f"{node.name} lacks a write")
+                self._world.invariants.report("stale-read", f"{node.machine} lacks a write")
 
         node.ledger.barrier(confirmed)
 
@@ -81,15 +106,22 @@ class MembersCampaign(Campaign):
         return drawn
 
     def _nemesis(self) -> Nemesis:
-        return MemberNemesis(self._world, self._cluster, self._seed)
+        return ReplacementNemesis(self._world, self._cluster, self._seed)
 
     def _clients(self) -> Clients:
         return Clients(self._world, self._seed, self._horizon, () if self._is_light else CLIENTS)
 
     def _boot(self) -> None:
         self._cluster.boot()
+        self._world.identity = FINAL_IDENTITY // 2  # above the IDs of the clients' writes
         if self._is_light:
             Probe(self._world, self._seed).go_on(self._world.now + self._horizon)
+
+    def _let_faults_strike(self, nemesis: Nemesis, clients: Clients | WorkloadClients) -> None:
+        super()._let_faults_strike(nemesis, clients)
+        assert isinstance(nemesis, MemberNemesis)
+        while nemesis.availability.suspends_faults:
+            self._world.run(STEP)
 
     def _sweep(self) -> None:
         super()._sweep()
@@ -102,8 +134,9 @@ class MembersCampaign(Campaign):
     def _judge(self, clients: Clients | WorkloadClients) -> None:
         """Check the cluster's membership at the end of the run.
 
-        Every running learner must become a voter, and the Raft log must contain every member's
-        address. Afterwards, stop all nodes that are not members, and run the general final checks.
+        Every recorded replacement must finish, every running learner must become a voter, and the
+        Raft log must contain every member's address. Afterwards, stop all nodes that are not
+        members, and run the general final checks.
         """
         world, cluster = self._world, self._cluster
         end = world.now + PATIENCE
@@ -111,7 +144,9 @@ class MembersCampaign(Campaign):
             self._tidy_up()
             world.run(0.5)
         if left := self._left_to_do():
-            world.invariants.report("members-unsettled", f"{left}; {world.summary()}")
+            kind = "replacement-unfinished" if cluster.listed.replacements else "members-unsettled"
+            says = [f"{it.name}: {line}" for it in world.running() for line in _warnings(it)]
+            world.invariants.report(kind, f"{left}; {world.summary()}; {'; '.join(says)}")
         world.invariants.sweep(world.nodes)
         for name in sorted(world.nodes.keys() - {*cluster.members}):
             world.crash(name)
@@ -121,6 +156,10 @@ class MembersCampaign(Campaign):
 
     def _left_to_do(self) -> str:
         cluster = self._cluster
+        if cluster.listed.replacements:
+            return f"{cluster.listed.replacements} are not finished"
+        if lost := [name for name in sorted(cluster.voters) if self._world[name].disk_lost]:
+            return f"{lost} do not run on their recorded disks"
         learners = sorted({*cluster.members} - cluster.voters)
         if len(learners) > (len(cluster.voters) == 1):
             return f"{learners} do not vote"
@@ -135,8 +174,12 @@ class MembersCampaign(Campaign):
     def _tidy_up(self) -> None:
         """Fix stuck members as an operator would. Remove learners that cannot join. If a member has
         no data and knows no voter's address, restart it with `--join` set to the leader.
+
+        The operator changes no member list while a replacement is unfinished.
         """
         world, cluster = self._world, self._cluster
+        for name in cluster.members:
+            self._restore_machine(world[name])
         leader = world.leader()
         for peer in cluster.listed.peers:
             node = world[peer.name]
@@ -147,9 +190,37 @@ class MembersCampaign(Campaign):
             is_led = any(world[name].addresses.own in seeds for name in cluster.voters)
             if leader is None or leader == peer.name:
                 continue
-            if peer.is_learner and (node.process is None or not cluster.is_recorded([peer.name])):
+            is_absent = node.process is None or not cluster.is_recorded([peer.name])
+            if peer.is_learner and is_absent and not cluster.listed.replacements:
                 cluster.remove(leader, peer.name)
-            elif not self._has_data(node) and not is_led:
+            elif node.name in cluster.in_use and not self._has_data(node) and not is_led:
                 node.crash()
                 node.addresses = replace(node.addresses, join=world[leader].addresses.own)
                 node.start()
+
+    def _restore_machine(self, node: SimulatedNode) -> None:
+        """Give a member a machine that the cluster accepts.
+
+        A dead member that is not being replaced comes back. If the log records the disk of an old
+        machine, the member returns to that machine. A copy that the leader rejects is erased.
+        """
+        world, cluster = self._world, self._cluster
+        if all(each.old != node.name for each in cluster.listed.replacements):
+            cluster.bring_back(node.name)
+        if node.name not in cluster.in_use:
+            return
+        if node.replaced and (old := cluster.old_machine_of(node.name)):
+            world.crash(node.name)
+            old.insert(node.insert(old.disk))
+            node.addresses, old.addresses = old.addresses, node.addresses
+            node.peers, node.rejoin, node.wiped = old.peers, old.rejoin, old.wiped
+            node.replaced = False
+            node.start()
+        elif node.disk_lost and node.refused_by(world.leader()) is Code.DISK_MISMATCH:
+            world.wipe(node.name)
+            node.rejoin = True
+            node.start()
+
+
+def _warnings(node: SimulatedNode) -> list[Problem]:
+    return [*application(node).problems(), *node.problems()]

@@ -232,7 +232,7 @@ class Nemesis:
     def schedule(self, plan: Sequence[Fault]) -> None:
         """Schedule the plan's faults, with times relative to now."""
         for fault in plan:
-            self._world.scheduler.after(fault.time, partial(self._begin, fault))
+            self._after(fault.time, partial(self._begin, fault))
 
     def heal_everything(self) -> None:
         """Remove all faults, and start every node that is down."""
@@ -308,7 +308,7 @@ class Nemesis:
             if not node.paused and (done or now - since > limits[0]):
                 since, limits = now, limits[1:]
             if limits:
-                self._after(STOP_LOOK_SECONDS, partial(look, since, limits))
+                self._world.scheduler.after(STOP_LOOK_SECONDS, partial(look, since, limits))
             else:
                 self._crash(node, power=False)
                 self._after(fault.seconds, partial(self._start, node))

@@ -166,6 +166,10 @@ class World:
         self.network.add_namesake(old.machine, old)
         return old
 
+    def machines(self) -> list[SimulatedNode]:
+        """Return the nodes and the old machines."""
+        return [*self.nodes.values(), *self.old_machines.values()]
+
     def running(self) -> list[SimulatedNode]:
         """Return the nodes that are running."""
         return [node for node in self.nodes.values() if node.process is not None]
@@ -198,7 +202,7 @@ class World:
     def summary(self) -> str:
         """Return a one-line summary of all nodes' states, for failure messages."""
         parts = []
-        for node in (*self.nodes.values(), *self.old_machines.values()):
+        for node in self.machines():
             if node.process is None:
                 parts.append(f"{node.machine}: down ({node.refusal})")
                 continue
