@@ -166,6 +166,8 @@ class Hello:
     """The name of the node that the sender intended to connect to; empty for any node."""
     reads_codes: bool = False
     """Whether the sender can parse error codes in a refusal. Releases 0.1 to 0.3 cannot."""
+    is_copy: bool = False
+    """Whether the sender runs on a copy of its data directory, and waits for a new disk ID."""
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether `disk_id` is the sender's current disk ID or its pending new ID."""

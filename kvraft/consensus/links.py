@@ -224,7 +224,7 @@ class Links:
         taken = hello.next_disk_id
         if not taken or taken != self._disk_of(hello.name):
             return hello
-        return replace(hello, disk_id=taken, next_disk_id=0)
+        return replace(hello, disk_id=taken, next_disk_id=0, is_copy=False)
 
     def _change_hellos(self, peer: str, change: Callable[[Hello], Hello]) -> None:
         link = self._of[peer]

@@ -154,8 +154,9 @@ class Handshake:
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return
         link.asked_at, link.answered_at = None, self._shared.runtime.now()
-        is_superseded = link.holder and self.precedence.prevails(link.holder, link.rival)
-        if link.rival.is_disk(self._membership.disks.stored.disks.get(peer)) and not is_superseded:
+        holder, disk_id = link.holder, self._membership.disks.stored.disks.get(peer)
+        is_decided = holder and (holder.is_copy or self.precedence.prevails(holder, link.rival))
+        if link.rival.is_disk(disk_id) and not is_decided:
             self._rotation.start()
 
     def distrust(self, peer: str, acknowledged: int) -> None:

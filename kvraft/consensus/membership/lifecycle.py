@@ -148,6 +148,7 @@ class Membership:
             learners=self._shared.configuration.learners,
             address=identity.addresses.own or (listed.address if listed else ""),
             reads_codes=True,
+            is_copy=identity.metadata.move == Move.UNCONFIRMED and bool(identity.next_disk_id),
         )
 
     # -- the permissions of peers

@@ -239,9 +239,12 @@ def _check_holder(view: View, hello: Hello) -> Decision:
     # A peer on an old release cannot answer pings, so assume it is alive while it stays connected.
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
-    code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
+    # A quorum may need the source of a connected copy that cannot vote yet. The source is therefore
+    # neither suspended as a duplicate nor locked out by a rotation; the move ends the conflict.
+    is_duplicate = hello.disk_id == view.holder.disk_id and not view.holder.is_copy
+    code = Code.DUPLICATE_PROCESS if is_duplicate else Code.WRONG_ADDRESS
     is_copy = challenge is Challenge.ANSWERED and hello.is_disk(view.disks.get(hello.name))
-    must_rotate = is_copy and not view.holder_prevails
+    must_rotate = is_copy and not (view.holder_prevails or view.holder.is_copy)
     effects = Effect.ROTATE_IDS if must_rotate and view.may_rotate else NO_EFFECT
     return Decision(code.of(node=hello.name, peer=view.own.name), effects)
 

@@ -29,7 +29,8 @@ class Precedence:
         if self._supersedes(other, one):
             return False
         if self._is_recorded(other):
-            return self._supersedes(one, other) and self._continues_history(one)
+            is_newer = self._supersedes(one, other) and self._continues_history(one)
+            return is_newer or self._is_source(one, other)
         return self._is_recorded(one) or self._supersedes(one, other)
 
     def displaces(self, one: Hello, other: Hello) -> bool:
@@ -45,6 +46,10 @@ class Precedence:
     def _is_recorded(self, hello: Hello) -> bool:
         disks = self._membership.disks
         return hello.is_disk(disks.newest_id(disks.current.get(hello.name, 0)))
+
+    def _is_source(self, one: Hello, other: Hello) -> bool:
+        """Return whether `other` is a copy of the recorded disk `one`, and so cannot vote yet."""
+        return other.is_copy and not one.is_copy and self._is_recorded(one)
 
     def _supersedes(self, one: Hello, other: Hello) -> bool:
         """Return whether `one` has the newest table, which lists its disk and not the other."""

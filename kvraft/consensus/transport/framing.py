@@ -50,7 +50,7 @@ _MEMBER = struct.Struct(">QB")  # a member's disk ID and the length of its name,
 _TAG = struct.Struct(">BB")  # tag and length of an optional field, added in release 0.3
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
 _LEARNERS = 16  # one byte for each learner: its position in the sorted list of members
-_CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
+_CONFIGURED, _LEARNER, _READS_CODES, _COPY = 1, 2, 4, 8
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
 """Handshake size limit of releases before 0.3. Newer nodes also keep within this limit until the
@@ -174,7 +174,7 @@ def _added(hello: Hello, room: int) -> bytes:
 
 def _tagged(hello: Hello) -> bytes:
     flags = _CONFIGURED * hello.is_configured | _LEARNER * hello.is_learner
-    flags |= _READS_CODES * hello.reads_codes
+    flags |= _READS_CODES * hello.reads_codes | _COPY * hello.is_copy
     fields = {
         _CLUSTER_NAME: _bounded("cluster name", hello.cluster_name, MAX_NAME_BYTES),
         _NEXT_DISK_ID: hello.next_disk_id.to_bytes(8) if hello.next_disk_id else b"",
@@ -256,6 +256,7 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
         address=_text(fields.get(_ADDRESS, b"")),
         meant_for=_text(fields.get(_MEANT_FOR, b"")),
         reads_codes=bool(flags & _READS_CODES),
+        is_copy=bool(flags & _COPY),
     )
 
 

@@ -15,6 +15,7 @@ from kvraft_chaos.simulation.mutants import (
     locks,
     members,
     replacements,
+    revivals,
     service,
     state,
 )
@@ -31,6 +32,7 @@ __all__ = [
     "locks",
     "members",
     "replacements",
+    "revivals",
     "service",
     "state",
 ]

@@ -16,6 +16,7 @@ from kvraft_chaos.simulation.schedules import (
     names,
     rejoin,
     replacements,
+    revivals,
     service,
 )
 
@@ -35,5 +36,6 @@ __all__ = [
     "names",
     "rejoin",
     "replacements",
+    "revivals",
     "service",
 ]

@@ -1,0 +1,34 @@
+"""Scripted tests in which a member's old machine runs at the same time as its new machine."""
+
+from dataclasses import replace
+
+from kvraft_chaos.simulation.member_cluster import Cluster
+from kvraft_chaos.simulation.node import SimulatedNode
+from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
+from kvraft_chaos.simulation.world import World
+
+
+def _copy(cluster: Cluster, name: str) -> SimulatedNode:
+    """Start a member on a copy of its directory at a new address, and return its old machine."""
+    world, node = cluster.world, cluster.world[name]
+    world.crash(name)
+    old = world.leave_behind(name, node.disk.copy_files())
+    node.addresses, node.wiped = replace(node.addresses, own=cluster.new_address(name)), True
+    node.start()
+    return old
+
+
+@schedule(settings=REAL)
+def the_source_of_a_waiting_copy_completes_the_quorum(world: World) -> Findings:
+    """A copy that cannot vote must not keep its source out. The move finishes afterwards."""
+    cluster = bootstrapped(world, "ABC")
+    world.crash("B")
+    old = _copy(cluster, "C")
+    world.run(0.3)
+    old.start()
+    stalls = not serves(world)
+    old.crash()
+    world.restart("B")
+    world.run(2 * SETTLE_S)
+    return findings(does_not_serve=stalls, never_joins=world["C"].disk_lost, lost=world.lost())
