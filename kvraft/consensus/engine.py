@@ -376,7 +376,10 @@ class RaftEngine:
 
     def _greet(self, peer: str, hello: Hello) -> bool:
         known, leader = self._links[peer].hello, self._leadership.current
-        if leader and known and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
+        is_same = not known or known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)
+        if leader and (
+            hello.is_copy or not is_same
+        ):  # a copy may lack what its source acknowledged
             leader.forget(peer)
         return known is not None and known.boot_id != hello.boot_id
 

@@ -32,3 +32,25 @@ def the_source_of_a_waiting_copy_completes_the_quorum(world: World) -> Findings:
     world.restart("B")
     world.run(2 * SETTLE_S)
     return findings(does_not_serve=stalls, never_joins=world["C"].disk_lost, lost=world.lost())
+
+
+@schedule(settings=REAL)
+def a_copy_starts_before_its_source_stops(world: World) -> Findings:
+    """The copy lacks entries that its source has acknowledged. It is suspended as a duplicate, so
+    it ignores the leader's first probe, and gets its new disk ID before the second probe.
+    """
+    cluster = bootstrapped(world, "ABC")
+    old = _copy(cluster, "C")
+    world.crash("C")
+    old.start()
+    world.run(0.3)
+    serves(world)
+    world.restart("C")
+    world.until(lambda: world["C"].refused_by("B"))
+    world.cut("B", "C")
+    old.crash()
+    world.until(lambda: world.network.is_up("A", "C") and not world["C"].refused_by("A"))
+    world.run(0.1)
+    world.heal()
+    world.run(2 * SETTLE_S)
+    return findings(never_joins=world["C"].disk_lost)
