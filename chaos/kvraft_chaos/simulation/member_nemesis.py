@@ -256,9 +256,9 @@ class MemberNemesis(Nemesis):
         leader = world.leader()
         if leader is None or not self._is_settled() or chance.happens(0.6):
             return
-        if leader not in self._cluster.members:
-            # Skip the move, because this leader was removed from the cluster while it was
-            # partitioned.
+        if leader not in self._cluster.members or not self._is_quiet():
+            # This leader was removed from the cluster while it was partitioned, or the new machine
+            # of a replacement has yet to start at the address that the operator gave for it.
             return
         nodes = [world[name] for name in self._cluster.members]
         for node in nodes:
