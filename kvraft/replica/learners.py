@@ -1,6 +1,7 @@
 """Checks on the leader whether a learner's node has the connection, memory and disk to vote."""
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.interface import Consensus
@@ -8,7 +9,7 @@ from kvraft.problems import Code, Problem
 from kvraft.replica.leadership import LeadershipTransfer
 from kvraft.replica.reports import Reports, reports_disk
 
-NOT_THERE: Final = "start it with --join if it is not running, and otherwise see its log"
+NOT_THERE: Final = "the node has not answered yet"
 
 
 def unreached(problem: Problem) -> str | None:
@@ -56,7 +57,12 @@ class Learners:
             problems = (*status.problems, *self._host_problems())
             cause = next((it for it in problems if unreached(it) == name), None)
             address = self._consensus.addresses().get(name)
-            return Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=cause or NOT_THERE)
+            waits = Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=cause or NOT_THERE)
+            if cause is None or cause.code is not Code.MEMBERS_UNKNOWN:
+                return waits
+            own = self._consensus.addresses()[status.name]
+            advice = f"if this lasts, restart {name} with a current member in --join, such as {own}"
+            return replace(waits, advice=advice)
         if shortage := self._too_small(name):
             return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
         report = self._reports.received_since(name, float("-inf"))

@@ -2,8 +2,9 @@
 
 import shlex
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -13,9 +14,17 @@ from kvraft.cli.ui.exit_status import INTERRUPTED, asking, failure, note, tell
 from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
+from kvraft.cli.ui.reachability import NoEndpointReachable
 from kvraft.cli.ui.suggestions import NO_MEMBER_COMMANDS
+from kvraft.core.versions import records_replacements
 from kvraft.formats.printable import printable
-from kvraft_client.errors import InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
+from kvraft_client.errors import (
+    InvalidRequest,
+    KvraftError,
+    OutcomeUnknown,
+    Unavailable,
+    UpgradePending,
+)
 from kvraft_client.values import Member
 
 if TYPE_CHECKING:
@@ -24,8 +33,13 @@ if TYPE_CHECKING:
 WAIT_S = 600.0
 """Default time to wait for learners to become voters, including startup and snapshot transfer."""
 POLL_S = 0.2
+UNKNOWN_MEMBER = "MEMBER_UNKNOWN"
 CONFIRM_S = 2.0
 """Default time that `member list` waits for a quorum: enough for a few elections."""
+CONNECT_S = 3.0
+"""Time that a running node needs to connect once it is added. No advice is printed before that."""
+SILENT_MS = 3_000
+"""A connected member counts as unreachable if it has been silent for this long."""
 
 
 def _seconds(given: float) -> float:
@@ -40,6 +54,10 @@ Wait = Annotated[
     typer.Option(
         help="Maximum time to wait for promotion to voter.", metavar="SECONDS", callback=_seconds
     ),
+]
+Force = Annotated[
+    bool,
+    typer.Option("--force", help="Remove a healthy voter even while another voter is unreachable."),
 ]
 
 
@@ -60,7 +78,8 @@ def list_members(settings: Settings) -> None:
     """List the voters and learners, even if the cluster has no quorum.
 
     `-o json` prints {"members": [...], "confirmed": true}; `confirmed` is false without a quorum.
-    To see why a learner has not been promoted yet, include the leader in the endpoints.
+    A member has `"reachable": false` if the responding node is not in contact with it, and
+    `replaces` during a replacement. Nodes of release 0.3 report neither field.
     """
     with settings.client() as kv:
         try:
@@ -72,10 +91,14 @@ def list_members(settings: Settings) -> None:
         (each.name, _role(each), each.peer_address, each.endpoint, each.waits_for) for each in found
     ]
     if settings.as_json:
-        shown = [{c: cell or None for c, cell in zip(columns, row, strict=True)} for row in rows]
+        shown = [
+            {c: cell or None for c, cell in zip(columns, row, strict=True)} | _state(each)
+            for row, each in zip(rows, found, strict=True)
+        ]
         print_json({"members": shown, "confirmed": is_confirmed})
     else:
-        print_table(columns, ([printable(cell) for cell in row] for row in rows))
+        noted = [(*row, _note(each)) for row, each in zip(rows, found, strict=True)]
+        print_table((*columns, "note"), ([printable(cell) for cell in row] for row in noted))
     if not is_confirmed:
         note("the cluster has no quorum, so this list comes from one node and may be out of date")
 
@@ -98,11 +121,16 @@ def add_members(
     New members start as learners, which do not count towards a quorum. Start their nodes with
     `kvraft serve --join`; the leader promotes each learner once it has caught up. The exit status
     is 1 if --wait expires first. The members then stay learners, and you can run the command again.
+
+    While one of three voters is unreachable, a single learner is not promoted until that voter
+    returns or is removed. To replace a voter, use `kvraft member replace`.
     """
     new = _addresses(members)
     with settings.client() as kv:
         found = _add(settings, kv, new, _members(kv))
-        if not no_wait:
+        if no_wait:
+            _Progress(settings).tell_start(found, new)
+        else:
             found = _await_voters(settings, kv, new, found, wait)
     _print_result(settings, _roles(found, [*new]), found)
 
@@ -115,18 +143,23 @@ def remove_member(
     single: Annotated[
         bool, typer.Option("--single", help="Allow the removal even if only one voter remains.")
     ] = False,
+    force: Force = False,
 ) -> None:
     """Remove a member from the cluster. The removed node then exits.
 
     If the member is the leader, it transfers leadership first. The removal is refused if the
-    remaining voters could not form a quorum.
+    remaining voters could not form a quorum. Removing the new member of an unfinished replacement
+    cancels that replacement.
+
+    The command succeeds if the member was already removed, and fails for an unknown name. The
+    cluster remembers its last 32 removals once all nodes run version 0.4 or newer.
     """
     with settings.client() as kv:
-        found = _members(kv)
-        if name not in found:
-            raise InvalidRequest(_no_member(name, found))
-        found = _remove(settings, kv, name, found, single=single)
-    _print_result(settings, f"{name} was removed", found)
+        before = _members(kv)
+        if not force and not all(map(_checks_removals, before.values())):
+            _check_removal(before, name, _unreachable(kv))
+        found = _remove(settings, kv, name, before, single=single, force=force)
+    _print_result(settings, f"{name} was {'' if name in before else 'already '}removed", found)
 
 
 @app.client_command("replace", "kvraft member replace n3 n4=10.0.0.4:4380")
@@ -139,11 +172,19 @@ def replace_member(
     ],
     *,
     wait: Wait = WAIT_S,
+    force: Force = False,
 ) -> None:
-    """Add a member, wait until it is a voter, then remove the old member.
+    """Replace a member by a new node, and wait until the replacement is finished.
 
-    OLD is removed first if it is a learner, or if NEW has the same name or address. If the command
-    is interrupted, run it again.
+    The cluster records the replacement, and finishes it even if this command is interrupted. NEW
+    catches up as a learner. An unreachable OLD is then removed before NEW is promoted, and a
+    healthy OLD afterwards. OLD is removed at once if it is a learner, or if NEW has the same name
+    or address. To cancel the replacement, remove NEW.
+
+    The exit status is 1 if --wait expires first. You can repeat the command at any time.
+
+    Until the cluster uses the data format of version 0.4, this command performs each step itself,
+    and removes an unreachable OLD first. If it is interrupted, run the command that it prints.
     """
     wanted = _addresses([new])
     if len(wanted) > 1:
@@ -152,27 +193,145 @@ def replace_member(
         )
     ((name, address),) = wanted.items()
     with settings.client() as kv:
-        before = found = _members(kv)
-        _check_replacement(found, old, name, address)
-        goes = old in found and (old, found[old].peer_address) != (name, address)
-        if goes and _goes_first(found[old], name, address):
-            found, goes = _remove(settings, kv, old, found), False
-            tell(
-                f"{old} was removed; if interrupted, continue with: "
-                f"{_add_command(settings, wanted)}"
-            )
-        found = _add(settings, kv, wanted, found, leaving=old)
-        stays = f"; {old} is still a member" if goes else ""
-        found = _await_voters(settings, kv, wanted, found, wait, also=stays)
-        if goes and old in found:
-            tell(f"{name} is a voter; removing {old}")
-            found = _remove(settings, kv, old, found)
-    gone = f"{old} was removed" if old in before else f"{old} is not a member"
+        before = _members(kv)
+        if _record(settings, kv, old, wanted, force=force):
+            gone = f"{old} was {'' if old in before else 'already '}removed"
+            learner = Member(name, is_learner=True, peer_address=address, replaces=old)
+            found = _await_voters(settings, kv, wanted, {**before, name: learner}, wait, old=old)
+        else:
+            gone = f"{old} was removed" if old in before else f"{old} is not a member"
+            found = _replace_in_steps(settings, kv, old, wanted, before, wait=wait, force=force)
     _print_result(settings, _roles(found, [name]) + ("" if old == name else f"; {gone}"), found)
     if old == name and name in _voters(before) and before[name].peer_address == address:
         note(
             f"nothing was changed, because {name} already has this address. If {name} has lost its "
             "disk, start it with kvraft serve --rejoin"
+        )
+
+
+def _record(
+    settings: Settings, kv: "Client", old: str, new: Mapping[str, str], *, force: bool
+) -> bool:
+    """Record a replacement in the cluster; return False if the cluster's version is too old."""
+    ((name, address),) = new.items()
+    try:
+        with asking(kv, f"member list{settings.cluster_options}"):
+            kv.replace_member(old, name, address, force=force)
+    except UpgradePending:
+        return False
+    except InvalidRequest as error:
+        if error.reason != UNKNOWN_MEMBER or _remembers_removals(kv):
+            raise
+        return False
+    return True
+
+
+def _remembers_removals(kv: "Client") -> bool:
+    return any(records_replacements(node.command_version or 0) for node in kv.status())
+
+
+# -- Clusters that still use the data format of release 0.3, and cannot record a replacement
+
+
+def _replace_in_steps(
+    settings: Settings,
+    kv: "Client",
+    old: str,
+    new: Mapping[str, str],
+    found: Members,
+    *,
+    wait: float,
+    force: bool,
+) -> Members:
+    """Replace a member, in an order that no interruption turns into a weaker cluster.
+
+    The leader promotes a learner without this command, so an unreachable member is removed first.
+    """
+    ((name, address),) = new.items()
+    down = _unreachable(kv)
+    _check_replacement(found, old, name, address, down)
+    goes = old in found and (old, found[old].peer_address) != (name, address)
+    if goes and not force:
+        _check_removal(found, old, down)
+    if goes and (old in down or _goes_first(found[old], name, address)):
+        found, goes = _remove(settings, kv, old, found, force=force), False
+        tell(f"{old} was removed; if interrupted, continue with: {_add_command(settings, new)}")
+    found = _await_voters(settings, kv, new, _add(settings, kv, new, found), wait, old=old)
+    if goes and old in found:
+        tell(f"{name} is a voter; removing {old}")
+        found = _remove(settings, kv, old, found, force=force)
+    return found
+
+
+def _unreachable(kv: "Client") -> set[str]:
+    """Return the members with which the best informed node is not in contact."""
+    nodes = [node for node in kv.status() if node.error is None]
+    best = max(nodes, key=lambda it: (it.quorum_reachable, it.role == "leader"), default=None)
+    return {
+        peer.name
+        for peer in (() if best is None else best.peers)
+        if not peer.connected or (peer.contact_age_ms or 0) > SILENT_MS
+    }
+
+
+def _checks_removals(member: Member) -> bool:
+    """Return whether a member, as the leader, would refuse an unsafe removal by itself."""
+    return member.is_learner or records_replacements(member.command_version or 0)
+
+
+def _check_removal(found: Members, name: str, down: set[str]) -> None:
+    voters = set(_voters(found))
+    if name in voters - down and (dead := ", ".join(sorted(voters & down))):
+        raise InvalidRequest(
+            f"cannot remove {name}, which is healthy, while {dead} cannot be reached; start, "
+            f"replace or remove {dead} first, or confirm with --force"
+        )
+
+
+def _goes_first(old: Member, name: str, address: str) -> bool:
+    """Return whether the old member must be removed before its replacement is added."""
+    return old.is_learner or old.name == name or old.peer_address == address
+
+
+def _check_replacement(found: Members, old: str, name: str, address: str, down: set[str]) -> None:
+    for each in found.values():
+        if each.name != old and (each.name == name) != (each.peer_address == address):
+            undo = f": if that address is wrong, run kvraft member remove {each.name} first"
+            raise InvalidRequest(
+                f"{each.name} is already a member, at {each.peer_address}"
+                + (undo if each.is_learner else "")
+            )
+        if each.endpoint == address:
+            raise InvalidRequest(
+                f"{address} is the client address of {each.name}: give the new node's peer address"
+            )
+    if old not in found:
+        # This cluster remembers no removals. Accept a repeated command only if the members look as
+        # they do after a replacement, so that a mistyped name cannot hide an unfinished one.
+        is_finished = name in found and len(found) % 2 == 1 and down <= {name}
+        if old != name and not is_finished:
+            raise InvalidRequest(
+                f"{_no_member(old, found)}. If {old} was already removed, use kvraft member add"
+            )
+        return
+    voters = _voters(found)
+    if voters == [old]:
+        raise InvalidRequest(
+            f"cannot replace {old}, the only voter: add two members (kvraft member add), then "
+            f"remove {old}. If you want a single node again, then remove one of the new members "
+            "with --single"
+        )
+    is_same = (old, found[old].peer_address) == (name, address)
+    if (
+        len(voters) == 2
+        and old in voters
+        and not is_same
+        and _goes_first(found[old], name, address)
+    ):
+        raise InvalidRequest(
+            f"cannot reuse the name or address of {old}: {old} would have to be removed first, "
+            "which would leave a single voter. Give the new member another name and address, or "
+            "add a third member first"
         )
 
 
@@ -202,46 +361,6 @@ def _no_member(name: str, found: Members) -> str:
     return f"{name} is not a member; the members are {', '.join(found)}"
 
 
-def _goes_first(old: Member, name: str, address: str) -> bool:
-    """Return whether the old member must be removed before its replacement is added."""
-    return old.is_learner or old.name == name or old.peer_address == address
-
-
-def _check_replacement(found: Members, old: str, name: str, address: str) -> None:
-    for each in found.values():
-        if each.name != old and (each.name == name) != (each.peer_address == address):
-            raise InvalidRequest(f"{each.name} is already a member, at {each.peer_address}")
-        if each.endpoint == address:
-            raise InvalidRequest(
-                f"{address} is the client address of {each.name}: give the new node's peer address"
-            )
-    if old not in found:
-        if old != name and name not in found:
-            raise InvalidRequest(
-                f"{_no_member(old, found)}. If {old} was already removed, use kvraft member add"
-            )
-        return
-    voters = _voters(found)
-    if voters == [old]:
-        raise InvalidRequest(
-            f"cannot replace {old}, the only voter: add two members (kvraft member add), then "
-            f"remove {old}. If you want a single node again, then remove one of the new members "
-            "with --single"
-        )
-    is_same = (old, found[old].peer_address) == (name, address)
-    if (
-        len(voters) == 2
-        and old in voters
-        and not is_same
-        and _goes_first(found[old], name, address)
-    ):
-        raise InvalidRequest(
-            f"cannot reuse the name or address of {old}: {old} would have to be removed first, "
-            "which would leave a single voter. Give the new member another name and address, or "
-            "add a third member first"
-        )
-
-
 # -- Steps of a change; each returns the resulting members
 
 
@@ -249,44 +368,53 @@ def _members(kv: "Client") -> Members:
     return {each.name: each for each in kv.members()}
 
 
-def _add(
-    settings: Settings, kv: "Client", new: Mapping[str, str], found: Members, leaving: str = ""
-) -> Members:
-    """Add learners, and print the `kvraft serve` command for each that has not connected yet."""
+def _add(settings: Settings, kv: "Client", new: Mapping[str, str], found: Members) -> Members:
     with asking(kv, f"member list{settings.cluster_options}"):
         kv.add_members(new)
     # If the cluster had no peer addresses yet, adding members has just stored them.
     if not any(each.peer_address for each in found.values()):
         found = _members(kv)
-    added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
-    found = {**added, **found}
-    for name in new:
-        if found[name].is_learner and not found[name].disk_id:
-            start = _serve_command(settings, found, name, leaving)
-            tell(f"{name} was added; start it with an empty directory: {start}")
-    return found
+    return {name: Member(name, is_learner=True, peer_address=new[name]) for name in new} | {**found}
 
 
 def _remove(
-    settings: Settings, kv: "Client", name: str, found: Members, *, single: bool = False
+    settings: Settings,
+    kv: "Client",
+    name: str,
+    found: Members,
+    *,
+    single: bool = False,
+    force: bool = False,
 ) -> Members:
     """Remove a member, and compute the remaining members locally. The cluster is not asked again,
     because the removed node may have been this client's only endpoint.
     """
+
+    def remove() -> None:
+        try:
+            kv.remove_member(name, allow_single=single, force=force, allow_removed=True)
+        except InvalidRequest as error:
+            if error.reason != UNKNOWN_MEMBER:
+                raise
+            if name not in found:  # otherwise, another client has just removed the member
+                raise InvalidRequest(_no_member(name, found)) from None
+
     with asking(kv, f"member list{settings.cluster_options}"):
         try:
-            kv.remove_member(name, allow_single=single)
+            remove()
         except OutcomeUnknown as unknown:
-            if not _confirm_removal(kv, name, single=single):
+            if name not in found:
+                remove()
+            elif not _confirm_removal(kv, name, remove):
                 unknown.why += f"; see kvraft member list{settings.cluster_options}"
                 raise
     return {each: member for each, member in found.items() if each != name}
 
 
-def _confirm_removal(kv: "Client", name: str, *, single: bool) -> bool:
+def _confirm_removal(kv: "Client", name: str, remove: Callable[[], None]) -> bool:
     """Confirm a removal whose response was lost, for example because the removed node exited."""
     with suppress(KvraftError):
-        kv.remove_member(name, allow_single=single)
+        remove()
         return True
     with suppress(KvraftError):
         return name not in _members(kv)
@@ -300,32 +428,49 @@ def _await_voters(
     found: Members,
     wait_s: float,
     *,
-    also: str = "",
+    old: str = "",
 ) -> Members:
-    """Wait until the new members are voters, and print the reason for any delay."""
-    end, told, trouble = time.monotonic() + wait_s, dict[str, str](), ""
+    """Wait until the new members are voters and have finished their recorded replacements.
+
+    `old` is the member that the new member replaces, if any.
+    """
+    end, progress, trouble = time.monotonic() + wait_s, _Progress(settings, old), ""
+    if all(each.reachable is None for each in found.values()):  # release 0.3 does not report this
+        progress.tell_start(found, new)
     try:
         while True:
             try:
-                found, trouble = _members(kv), ""
+                found, trouble = _poll(settings, kv, found, old), ""
             except Unavailable as error:
                 trouble = f", according to the last response ({error})"
-            _check_as_added(new, found, also)
-            waiting = {name: found[name].waits_for for name in new if found[name].is_learner}
-            if not waiting or _has_lone_learner(found):
+            _check_as_added(new, found, _stays(found, new, old))
+            waiting = [name for name in new if found[name].is_learner or found[name].replaces]
+            if not waiting or (_has_lone_learner(found) and old not in _voters(found)):
+                progress.tell_start(found, waiting)
                 return found
-            for name, reason in waiting.items():
-                if reason and reason != told.get(name):
-                    tell(f"{name} waits for {reason}")
-                    told[name] = reason
-            if time.monotonic() >= end:
+            is_late = time.monotonic() >= end
+            progress.tell(found, waiting, at_once=is_late)
+            if is_late:
                 break
             time.sleep(POLL_S)
     except KeyboardInterrupt:
-        state = _unfinished(settings, found, [*new], trouble + also)
+        state = _unfinished(settings, found, [*new], trouble + _stays(found, new, old))
         raise failure(f"interrupted: {state}", INTERRUPTED) from None
-    state = _unfinished(settings, found, [*new], trouble + also)
+    state = _unfinished(settings, found, [*new], trouble + _stays(found, new, old))
     raise failure(f"error: timed out after {wait_s:g} s: {state}")
+
+
+def _poll(settings: Settings, kv: "Client", known: Members, old: str) -> Members:
+    """Return the members. Ask the other members if `old`, perhaps the only endpoint, has exited."""
+    try:
+        return {each.name: each for each in kv.members(timeout=settings.timeout or CONFIRM_S)}
+    except Unavailable:
+        others = ",".join(it.endpoint for it in known.values() if it.endpoint and it.name != old)
+        if old and others:
+            elsewhere = replace(settings, endpoints=others)
+            with suppress(KvraftError, NoEndpointReachable), elsewhere.client() as another:
+                return _members(another)
+        raise
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
@@ -342,6 +487,52 @@ def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
 
 
 # -- Output
+
+
+class _Progress:
+    """Prints how to start the new nodes that have not connected, and the reason for any delay."""
+
+    def __init__(self, settings: Settings, old: str = "") -> None:
+        self._settings = settings
+        self._old = old
+        self._quiet_until = time.monotonic() + CONNECT_S
+        self._reasons: dict[str, str] = {}
+        self._started: set[str] = set()
+
+    def tell(self, found: Members, names: Sequence[str], *, at_once: bool) -> None:
+        if not at_once and time.monotonic() < self._quiet_until:
+            names = [name for name in names if found[name].reachable is not False]
+        self.tell_start(found, names)
+        for name in names:
+            if (reason := found[name].waits_for) and reason != self._reasons.get(name):
+                tell(f"{name} waits for {reason}")
+                self._reasons[name] = reason
+
+    def tell_start(self, found: Members, names: Iterable[str]) -> None:
+        for each in (found[name] for name in names if name not in self._started):
+            if each.is_learner and not each.disk_id and not each.reachable:
+                self._started.add(each.name)
+                start = _serve_command(self._settings, found, each.name, self._old)
+                tell(
+                    f"{each.name} was added; if it is not running yet, it needs an empty directory "
+                    f"and the cluster's TLS settings, if any: {start}"
+                )
+
+
+def _state(member: Member) -> dict[str, object]:
+    """Return the JSON fields that only nodes of release 0.4 or newer report."""
+    if member.reachable is None:
+        return {}
+    return {"reachable": member.reachable, "replaces": member.replaces or None}
+
+
+def _note(member: Member) -> str:
+    notes = ["unreachable"] if member.reachable is False else []
+    return ", ".join(notes + ([f"replaces {member.replaces}"] if member.replaces else []))
+
+
+def _stays(found: Members, new: Mapping[str, str], old: str) -> str:
+    return f"; {old} is still a member" if old in found and old not in new else ""
 
 
 def _role(member: Member) -> str:
@@ -364,6 +555,12 @@ def _roles(found: Members, names: Sequence[str]) -> str:
 
 
 def _unfinished(settings: Settings, found: Members, names: Sequence[str], also: str) -> str:
+    if (first := found[names[0]]).replaces:
+        return (
+            f"{first.name} is a {_role(first)}{also}. The cluster finishes the replacement by "
+            "itself; run this command again to wait for it. To cancel the replacement: "
+            f"kvraft member remove {shlex.quote(first.name)}{settings.cluster_options}"
+        )
     learners = [name for name in names if found[name].is_learner] or names
     undo = "; ".join(
         f"kvraft member remove {shlex.quote(name)}{settings.cluster_options}" for name in learners
@@ -383,7 +580,7 @@ def _add_command(settings: Settings, new: Mapping[str, str]) -> str:
 def _serve_command(settings: Settings, found: Members, name: str, leaving: str) -> str:
     """Return the `kvraft serve --join` command that starts a new member."""
     voters = [found[each] for each in _voters(found)]
-    best = min(voters, key=lambda each: (each.name == leaving, not each.endpoint))
+    best = min(voters, key=lambda it: (it.name == leaving, it.reachable is False, not it.endpoint))
     words = ["--name", name, "--data-dir", "DIR", "--listen", "HOST:PORT"]
     words += ["--peer-listen", found[name].peer_address, "--join", best.peer_address or "HOST:PORT"]
     if cluster := settings.access["cluster"]:
