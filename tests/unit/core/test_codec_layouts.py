@@ -39,6 +39,8 @@ from kvraft.core.commands import (
     Put,
     Reason,
     Release,
+    Removal,
+    Replacement,
     Request,
     Resolve,
     SessionClose,
@@ -132,6 +134,11 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
             Configure(2, (Peer("a", "h:1", is_learner=True, since=7),)),
             "1d",
             Q(2) + "01" + "01" + Q(7) + "0161" + "03" + b"h:1".hex(),
+        ),
+        (
+            Configure(2, (), (Replacement("a", "b", "h", is_forced=True),), (Removal("c", "d"),)),
+            "1e",
+            Q(2) + "00" + "01" + "01" + "0161" + "0162" + "0168" + "01" + "0163" + "0164" + "00",
         ),
         (DetachingUpdate(b"k", ()), "1c", "00" + Q(0) + Q(0) + "01006b" + "0000"),
         (

@@ -70,6 +70,8 @@ MESSAGES = (
     HashReport(1 << 60, 99, 12, "ab" * 32),
     HasRoom(),
     Report(),
+    Report(free_disk_bytes=0),
+    Report(problems=(Code.SHARED_CA.of(),), waits=(("n4", "späť"), ("n5", "data"))),
     Report(1 << 40, 512 << 20, True, (Code.REMOVED.of(node="späť"), Code.SHARED_CA.of())),
 )
 

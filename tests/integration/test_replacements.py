@@ -1,0 +1,126 @@
+"""`kvraft member replace` and `remove` on real nodes, with interruptions, mistakes and failures."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from machines import LIMIT_S, Machines
+from released import environment_of
+from typer.testing import CliRunner
+from waiting import until
+
+from kvraft.cli.app import app
+from kvraft.core.versions import NEWEST_VERSION
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    found = Machines(tmp_path, "n1 n2 n3")
+    yield found
+    found.end()
+
+
+def begin(machines, version=NEWEST_VERSION):
+    """Start the cluster, and return a fourth machine with its argument for `kvraft member`."""
+    machines.begin("--rejoin", "false")
+    for machine in machines.values():
+        with machine.client() as kv:
+            until(lambda: kv.status()[0].command_version == version, LIMIT_S)
+            until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+    new = machines.add("n4", "n4")
+    return new, f"n4={new.peer}"
+
+
+def member(at, *words):
+    return CliRunner().invoke(app, ["member", *words, "--endpoints", at.endpoint])
+
+
+def listed(at):
+    return {it["name"]: it for it in json.loads(member(at, "list", "--json").stdout)["members"]}
+
+
+def roles(at):
+    return {name: each["role"] for name, each in listed(at).items()}
+
+
+def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
+    new, n4 = begin(machines)
+    n1, n2, n3 = machines.of("n1 n2 n3")
+    n3.kill()
+    until(lambda: listed(n1)["n3"]["reachable"] is False, LIMIT_S)
+
+    wrong = member(n1, "replace", "n2", n4)
+    assert (wrong.exit_code, "--force" in wrong.stderr) == (1, True)
+    left = member(n1, "replace", "n3", n4, "--wait", "0")
+    assert (left.exit_code, "finishes the replacement by itself" in left.stderr) == (1, True)
+    rival = member(n2, "replace", "n3", "n5=127.0.0.1:1")
+    assert (rival.exit_code, "being replaced by n4" in rival.stderr) == (1, True)
+    for machine in (n1, n2):  # one of them is a follower
+        until(
+            lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]), LIMIT_S
+        )
+    both = ",".join(each.endpoint for each in (n1, n2))
+    told = CliRunner().invoke(app, ["status", "--endpoints", both]).stderr.splitlines()
+    assert len([line for line in told if "warning" in line and "n4" in line]) == 1, told
+
+    new.join(n1)
+    until(lambda: roles(n1) == dict.fromkeys(("n1", "n2", "n4"), "voter"), LIMIT_S)
+    assert member(n2, "replace", "n3", n4).stdout == "n4 is a voter; n3 was already removed\n"
+    assert member(n2, "remove", "n3").stdout == "n3 was already removed\n"
+    assert member(n2, "replace", "n33", n4).exit_code == member(n2, "remove", "n33").exit_code == 1
+
+
+def test_two_commands_at_once_replace_their_only_endpoint(machines):
+    new, n4 = begin(machines)
+    n1 = machines["n1"]
+    with n1.client() as kv:
+        until(lambda: all(each.endpoint for each in kv.members()), LIMIT_S)
+    words = [sys.executable, "-m", "kvraft", "member", "replace", "n1", n4, "--wait", "60"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    commands = [subprocess.Popen([*words, "--endpoints", n1.endpoint], **pipes) for _ in range(2)]
+    try:
+        for each in commands:
+            assert "n4 was added" in each.stderr.readline()
+        new.join(machines["n2"])
+        results = [each.communicate(timeout=LIMIT_S) for each in commands]
+    finally:
+        for each in commands:
+            each.kill()
+
+    assert [out for out, _ in results] == ["n4 is a voter; n1 was removed\n"] * 2, results
+    assert n1.ended() == 4
+
+
+def test_a_name_is_reused_while_its_old_node_runs(machines):
+    begin(machines)
+    n1, old, new = machines["n1"], machines["n3"], machines.add("new", "n3")
+
+    assert member(old, "replace", "n3", f"n3={new.peer}", "--wait", "0").exit_code == 1
+    new.join(n1)
+
+    assert member(n1, "replace", "n3", f"n3={new.peer}", "--wait", "60").exit_code == 0
+    assert (listed(n1)["n3"]["peer_address"], old.ended()) == (new.peer, 4)
+
+
+@pytest.mark.parametrize("leader", ["n1", "n2"], ids=["new leader", "old leader"])
+def test_a_cluster_with_release_0_3_removes_the_dead_member_first(machines, tmp_path, leader):
+    old = environment_of(tmp_path, "0.3")
+    n1, n2, n3 = machines.values()
+    n2.environment = old
+    new, n4 = begin(machines, 4)
+    everywhere = ",".join(each.endpoint for each in (n1, n2, n3))
+    assert CliRunner().invoke(app, ["transfer", leader, "--endpoints", everywhere]).exit_code == 0
+    n3.kill()
+    until(lambda: listed(n1)["n3"]["reachable"] is False, LIMIT_S)
+
+    assert "--force" in member(n1, "replace", "n2", n4).stderr
+    assert member(n1, "replace", "n3", n4, "--wait", "0").exit_code == 1
+    assert roles(n1) == {"n1": "voter", "n2": "voter", "n4": "learner"}
+
+    new.environment = old
+    new.join(n1)
+    assert member(n1, "replace", "n3", n4, "--wait", "60").exit_code == 0
+    assert member(n1, "remove", "n4", "--force").exit_code == 0
