@@ -10,6 +10,15 @@ from kvraft.replica.leadership import LeadershipTransfer
 from kvraft.replica.reports import Reports, reports_disk
 
 NOT_THERE: Final = "the node has not answered yet"
+ADVICE: Final = {
+    Code.PEER_UNREACHABLE: (
+        "if {name} is running, check that address, and that both sides use TLS or neither does"
+    ),
+    Code.MEMBERS_UNKNOWN: (
+        "if this lasts, restart {name} with a current member in --join, such as {own}"
+    ),
+}
+"""Advice for a learner that is not connected, by the cause of the failed connection."""
 
 
 def unreached(problem: Problem) -> str | None:
@@ -58,11 +67,9 @@ class Learners:
             cause = next((it for it in problems if unreached(it) == name), None)
             address = self._consensus.addresses().get(name)
             waits = Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=cause or NOT_THERE)
-            if cause is None or cause.code is not Code.MEMBERS_UNKNOWN:
-                return waits
-            own = self._consensus.addresses()[status.name]
-            advice = f"if this lasts, restart {name} with a current member in --join, such as {own}"
-            return replace(waits, advice=advice)
+            own = self._consensus.addresses().get(status.name)
+            advice = "" if cause is None else ADVICE.get(cause.code, "")
+            return replace(waits, advice=advice.format(name=name, own=own))
         if shortage := self._too_small(name):
             return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
         report = self._reports.received_since(name, float("-inf"))

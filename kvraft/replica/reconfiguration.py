@@ -18,7 +18,7 @@ from kvraft.core.members import voters
 from kvraft.core.versions import records_replacements
 from kvraft.problems import Code, Problem
 from kvraft.replica import member_checks as checks
-from kvraft.replica.follower_health import POLL_S, FollowerHealth, Health
+from kvraft.replica.follower_health import POLL_S, USUAL_AGE_MS, FollowerHealth, Health
 from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.learners import Learners
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
@@ -125,7 +125,7 @@ class Reconfiguration:
         able = voters(wanted) & self._health.of(status).current
         ages = [(peer.contact_age_ms or 0, peer.name) for peer in status.peers if peer.name in able]
         roomy = self._handover.successor()
-        is_prompt = any(name == roomy and age <= min(ages)[0] + 100 for age, name in ages)
+        is_prompt = any(name == roomy and age <= min(ages)[0] + USUAL_AGE_MS for age, name in ages)
         self._handover.start(roomy if is_prompt else min(ages)[1], deadline, done)
 
     # -- automatic changes
@@ -142,9 +142,13 @@ class Reconfiguration:
         if status.name not in voters(wanted):
             if now >= self._hand_over_at:
                 self._hand_over_at = now + HAND_OVER_S
-                self._hand_over(status, wanted, self._hand_over_at, lambda _: None)
+                self._hand_over(status, wanted, self._hand_over_at, self._handed)
         elif self._with_addresses(wanted).peers != present.peers:
             self._propose(machine, wanted, lambda _: None)
+
+    def _handed(self, denied: Denied | None) -> None:
+        if denied is not None:
+            self._event(f"this node is being replaced, but could not transfer leadership: {denied}")
 
     def _next(self, present: Configure, health: Health) -> Configure:
         """Return the next configuration. Removals come first, because they shrink the quorum."""

@@ -59,9 +59,7 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     rival = member(n2, "replace", "n3", "n5=127.0.0.1:1")
     assert (rival.exit_code, "being replaced by n4" in rival.stderr) == (1, True)
     for machine in (n1, n2):  # one of them is a follower
-        until(
-            lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]), LIMIT_S
-        )
+        until(lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]), LIMIT_S)
     both = ",".join(each.endpoint for each in (n1, n2))
     told = CliRunner().invoke(app, ["status", "--endpoints", both]).stderr.splitlines()
     assert len([line for line in told if "warning" in line and "n4" in line]) == 1, told

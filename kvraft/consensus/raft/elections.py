@@ -97,6 +97,10 @@ class LeaderContact:
         at = self._contact.get(peer)
         return None if at is None else now - at
 
+    def quorum_age(self, now: float) -> float:
+        """Return the age in seconds of the newest heartbeat that a majority has acknowledged."""
+        return now - self._quorum_at
+
     def has_quorum(self, now: float, within_ms: int) -> bool:
         """Return whether this leader had contact with a majority in the last `within_ms` ms."""
         return self._quorum_at > now - within_ms / 1000

@@ -59,9 +59,12 @@ class Transfer:
         self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:
-        """Return whether a peer responded recently. A transfer to a dead peer stalls writes."""
+        """Return whether a peer responded recently. A transfer to a dead peer stalls writes.
+
+        A slow peer qualifies if no majority has responded more recently than that peer.
+        """
         age = leader.contact.age(peer, now)
-        limit = self._shared.timing.transfer_contact_ms / 1000
+        limit = max(self._shared.timing.transfer_contact_ms / 1000, leader.contact.quorum_age(now))
         return self._links[peer].outbound and age is not None and age <= limit
 
     def _most_caught_up(self, leader: LeaderState) -> str | None:

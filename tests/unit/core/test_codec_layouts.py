@@ -218,7 +218,9 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
 def test_the_layout_of_a_command_stays(command, kind, body):
     raw = encode_command(command)
     size = (len(body) // 2).to_bytes(4, "little").hex()
-    version = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04"}.get(kind, "02")
+    version = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04", "1e": "05"}.get(
+        kind, "02"
+    )
     assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
     assert decode_command(raw) == command
 

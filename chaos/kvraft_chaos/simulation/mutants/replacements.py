@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from kvraft.consensus.interface import PeerStatus
+from kvraft.consensus.raft.elections import LeaderContact
 from kvraft.core import frozen, members
 from kvraft.core.commands import Configure
 from kvraft.problems import Code, Problem
@@ -100,6 +101,12 @@ def slow_member_counts_as_dead() -> Patch:
 def slow_learner_never_catches_up() -> Patch:
     """Bug: a learner must have entries that a slow link cannot have delivered yet."""
     return replaced(follower_health, "POLLS_KEPT", 1)
+
+
+@mutant("a_leader_with_only_slow_links_is_replaced", "unfinished")
+def no_transfer_to_a_slow_member() -> Patch:
+    """Bug: leadership is never transferred to a slow member, although writes commit through it."""
+    return replaced(LeaderContact, "quorum_age", lambda *_: 0.0)
 
 
 @mutant("a_fast_member_falls_silent_before_a_removal", "majority-lost")

@@ -297,6 +297,19 @@ def a_slow_learner_catches_up_during_writes(world: World) -> Findings:
     return _replaced_with_slow_links(world, "D", is_busy=True)
 
 
+@schedule(size=4, settings=REAL)
+def a_leader_with_only_slow_links_is_replaced(world: World) -> Findings:
+    cluster = bootstrapped(world, "ABC")
+    cluster.join("D", "B")
+    for name in "BCD":
+        _delay(world, "A", name, 0.35)
+    world.run(2.0)
+    _replace(cluster, "A", "D")
+    world.restart("D")
+    world.run(SETTLE_S)
+    return findings(unfinished=not _ends_with(cluster, "BCD"))
+
+
 @schedule(size=3, settings=REAL)
 def a_fast_member_falls_silent_before_a_removal(world: World) -> Findings:
     """The allowance for slow members must not apply to a member that was fast."""
