@@ -12,7 +12,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
 from kvraft.api.member_watches import MemberWatches
-from kvraft.api.members import peer_addresses, reachable, reconfigure
+from kvraft.api.members import peer_addresses, reconfigure
 from kvraft.api.requests import identified, page_limit, require_understood
 from kvraft.consensus.interface import Role
 from kvraft.core.commands import (
@@ -43,7 +43,7 @@ from kvraft.problems import Problem
 from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
-from kvraft.replica.interface import Node, StateHash
+from kvraft.replica.interface import Node, NodeStatus, StateHash
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 # -- Invariants and guards
@@ -114,6 +114,24 @@ def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:
     into.bounds.extend(BOUNDS_MS)
     into.counts.extend(counted.counts)
     into.sum = int(counted.sum)
+
+
+# -- Members
+
+
+SILENT_MS: Final = 3_000
+"""A connected member is listed as unreachable if it has been silent for this long."""
+
+
+def reachable(status: NodeStatus) -> set[str]:
+    """Return the names of this node and of the members with which it is in contact."""
+    found = {status.consensus.name}
+    for peer in status.consensus.peers:
+        heard = status.heard.get(peer.name)
+        ages_ms = (peer.contact_age_ms, None if heard is None else heard.age_ms)
+        if peer.connected and min((it for it in ages_ms if it is not None), default=0) <= SILENT_MS:
+            found.add(peer.name)
+    return found
 
 
 # -- ClusterService

@@ -13,7 +13,6 @@ from kvraft.core.commands import Configure, Reason
 from kvraft.core.members import admitted
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
-from kvraft.replica.interface import NodeStatus
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import kv_pb2
 
@@ -24,19 +23,6 @@ TRANSIENT: Final = frozenset(
     {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
 )
 """Errors that usually clear quickly: a concurrent change, a leader change, a lagging member."""
-SILENT_MS: Final = 3_000
-"""A connected member is listed as unreachable if it has been silent for this long."""
-
-
-def reachable(status: NodeStatus) -> set[str]:
-    """Return the names of this node and of the members with which it is in contact."""
-    found = {status.consensus.name}
-    for peer in status.consensus.peers:
-        heard = status.heard.get(peer.name)
-        ages_ms = (peer.contact_age_ms, None if heard is None else heard.age_ms)
-        if peer.connected and min((it for it in ages_ms if it is not None), default=0) <= SILENT_MS:
-            found.add(peer.name)
-    return found
 
 
 def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> dict[str, str]:
