@@ -10,19 +10,23 @@ that older logs are refused, and write the log here anew:
 
 A backup takes the data over to the newer program, so `stored_state.txt`, a state as a backup holds
 it, stays as it is: whoever changes the layout of a section goes on reading the one before.
+
+Release 0.3.0 wrote `stored_log_4.txt` and `stored_state_4.txt`: a log with all commands of cluster
+version 4, and the state after it. Never write these two files again.
 """
 
 import os
 from base64 import b64decode
 from pathlib import Path
 
-from core_states import loaded
+from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
 from kvraft.core.commands import ENTRY_VERSION
 
 LOG = Path(__file__).parent / "stored_log.txt"
 STATE = Path(__file__).parent / "stored_state.txt"
+LOG_4, STATE_4 = LOG.with_stem("stored_log_4"), STATE.with_stem("stored_state_4")
 COMMANDS = 1_000
 
 
@@ -40,3 +44,16 @@ def test_a_stored_state_can_be_read():
     found = machine.page(b"", None, limit=9, max_bytes=999).entries
     assert [(one.key, one.value) for one in found] == [(b"a", b"1"), (b"b", b""), (b"c", b"4")]
     assert (machine.session_count, machine.lease_count, machine.place_count) == (2, 3, 6)
+
+
+def test_a_log_of_version_4_comes_to_the_same_states():
+    assert first_difference(LOG_4.read_text().splitlines()) is None
+
+
+def test_a_state_of_version_4_is_read_and_written_unchanged():
+    stored = b64decode(STATE_4.read_text())
+    machine = loaded(stored)
+    learners = [peer.name for peer in machine.configuration.peers if peer.is_learner]
+    assert (machine.version, machine.cluster_name, learners) == (4, "shop", ["n5"])
+    assert digest(machine)[:16] == LOG_4.read_text().split()[-1]
+    assert encoding(machine) == stored
