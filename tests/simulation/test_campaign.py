@@ -29,9 +29,12 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-def test_replacing_the_nodes_of_the_first_release_keeps_every_promise(tmp_path):
+@pytest.mark.parametrize(
+    "release", ["0.1", *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3"))]
+)
+def test_replacing_the_nodes_of_a_release_keeps_every_promise(tmp_path, release):
     """Its nodes run the core that it had."""
-    environment_of(tmp_path)
+    environment_of(tmp_path, release)
     assert run_seed(1, released=tmp_path).violations == []
 
 

@@ -12,6 +12,7 @@ from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from zlib import crc32
 
 from kvraft.consensus.interface import (
     Application,
@@ -34,7 +35,7 @@ from kvraft.core.commands import (
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import CasResult, Refused, Result
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.replica.batcher import AppliedBatch
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied, Done
@@ -313,9 +314,6 @@ class Ledger:
 # -- An older release's state machine, run alongside the current one
 
 
-PACKAGE = "kvraft_released"
-
-
 class Release:
     """The `kvraft.core` package of an older release, imported alongside the current version."""
 
@@ -324,20 +322,22 @@ class Release:
         files = list((source / "kvraft" / "core").glob("*.py"))
         if not files:
             raise FileNotFoundError(f"{source} contains no kvraft/core")
+        # Python caches modules by name, so each source directory needs its own package name.
+        alias = f"kvraft_released_{crc32(bytes(source.resolve())):08x}"
         with TemporaryDirectory() as folder:
-            package = Path(folder, PACKAGE)
+            package = Path(folder, alias)
             package.mkdir()
             for file in files:
-                text = file.read_text("utf-8").replace("kvraft.core", PACKAGE)
+                text = file.read_text("utf-8").replace("kvraft.core", alias)
                 (package / file.name).write_text(text, "utf-8")
             sys.path.insert(0, folder)
             try:
                 names = [file.stem for file in files if file.stem != "__init__"]
-                self._modules = {
-                    name: importlib.import_module(f"{PACKAGE}.{name}") for name in names
-                }
+                self._modules = {name: importlib.import_module(f"{alias}.{name}") for name in names}
             finally:
                 sys.path.remove(folder)
+        self.version: int = getattr(self, "NEWEST_VERSION", FIRST_VERSION)
+        """The newest cluster version that the release supports."""
 
     def __getattr__(self, name: str) -> Any:
         """Look up a function or class in the older release."""
@@ -348,8 +348,10 @@ class Release:
 
 
 def _comparable(results: Sequence[Result]) -> str:
-    """Format results as text, omitting enum class names because they differ between releases."""
-    return re.sub(r"=<\w+\.", "=<", repr(results))
+    """Format results as text, without what differs between releases: the names of enum classes,
+    and the limit `state_bytes` while it is unset, which release 0.2 lacks.
+    """
+    return re.sub(r"(?<==<)\w+\.|, state_bytes=0\b", "", repr(results))
 
 
 class OldCore:
@@ -526,9 +528,8 @@ class Store(Replica):
     def on_leading(self, term: int) -> None:
         """Record the term in which this node became leader."""
         super().on_leading(term)
-        if self._leading and self._command_version < NEWEST_VERSION:
-            # This node simulates an older release, which never upgrades the cluster's protocol
-            # version.
+        if self._leading and self._command_version == FIRST_VERSION:
+            # This node simulates the first release, which never raises the cluster version.
             self._leading.upgrades.poll_at = inf
         self.leading.append(term)
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from kvraft.core.commands import Limit, Outcome, Reason, SetLimits
 from kvraft.core.results import Refused
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance
@@ -22,8 +22,8 @@ PAUSE = 1.5
 BACK = 0.3
 """Probability that a node is rolled back to the older release instead of being upgraded."""
 ASK = 0.7
-"""Interval, in seconds, between attempts to change the cluster's limit on the number of leases. The
-change succeeds only after all nodes are upgraded.
+"""Interval, in seconds, between attempts to change the cluster's limit on the number of leases. If
+the older release is 0.1, the change succeeds only after all nodes are upgraded.
 """
 
 
@@ -31,7 +31,7 @@ class RollingUpgrade:
     """Upgrades the nodes one at a time, and randomly rolls some of them back.
 
     Rolling back is safe because one node stays on the old release until the end. Throughout the
-    upgrade, the test keeps trying to change a cluster limit, which only the new release supports.
+    upgrade, the test keeps trying to change a cluster limit, which release 0.1 does not support.
     """
 
     def __init__(self, world: World, seed: int, release: Release) -> None:
@@ -39,11 +39,9 @@ class RollingUpgrade:
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0
-        """Number of requests to change a cluster limit that have succeeded, which is possible only
-        after the upgrade.
-        """
+        """Number of requests to change a cluster limit that have succeeded."""
         for node in world.nodes.values():
-            node.release, node.command_version = release, FIRST_VERSION
+            node.release, node.command_version = release, release.version
 
     def start(self) -> None:
         """Schedule the upgrades and rollbacks."""
@@ -67,7 +65,7 @@ class RollingUpgrade:
 
     def judge(self) -> None:
         """Check that the upgrade completed: all nodes use the newest protocol version, and a
-        command that requires this version has succeeded.
+        cluster limit has been changed.
         """
         if not self.changed:
             self._world.invariants.report("not-upgraded", "no limit could be changed")
@@ -79,7 +77,7 @@ class RollingUpgrade:
     def _replace(self, name: str, release: Release | None) -> None:
         node = self._world.nodes[name]
         node.release = release
-        node.command_version = FIRST_VERSION if release else NEWEST_VERSION
+        node.command_version = release.version if release else NEWEST_VERSION
         self._world.log.append(f"{self._world.now:9.4f} {name} gets {'old' if release else 'new'}")
         if node.process is not None:
             node.crash()
