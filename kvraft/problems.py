@@ -56,6 +56,11 @@ class Code(Enum):
     """A peer connects to a node that has not yet learned the members through `--join`."""
     MEMBERS_DIFFER = "--peers lists {members} on {node}, but {peer_members} on {peer}"
     """Two nodes were started with different node names in `--peers`."""
+    JOIN_NEEDS_UPGRADE = (
+        "{node} cannot use --join yet, because the log of this cluster has no member addresses",
+        "if {node} replaces a lost machine, run `kvraft member replace {node} {node}={address}`",
+    )
+    """A node joins under a member's name, in a cluster that has the data format of 0.1 or 0.2."""
     PROTOCOL_MISMATCH = (
         "{node} supports peer protocol {protocols}, but {peer} supports {peer_protocols}"
     )

@@ -1,5 +1,6 @@
 """Safety checks that keep a membership change from weakening the cluster. All are pure."""
 
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
 from kvraft.core.commands import Configure
@@ -21,6 +22,18 @@ def lacking(names: AbstractSet[str], health: Health) -> str | None:
         f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, because "
         f"these members are unreachable or lagging: {', '.join(sorted(names - health.current))}"
     )
+
+
+def address_in_use(wanted: Configure, addresses: Mapping[str, str]) -> str | None:
+    """Return an error message if a replacement gives its new member the address of a third member.
+
+    Before cluster version 4 the log has no addresses, so `core.members` cannot detect that mistake.
+    """
+    for each in wanted.replacements:
+        for name, address in addresses.items():
+            if address == each.address and name not in (each.old, each.new):
+                return f"cannot add {each.new}: {address} is already the address of {name}"
+    return None
 
 
 def down_beside(present: Configure, name: str, health: Health) -> str:

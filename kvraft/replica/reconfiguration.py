@@ -108,6 +108,10 @@ class Reconfiguration:
             text = f"no other node can reach {status.name}"
             advice = "first restart that node with --peer-listen set to an address of its machine"
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
+        if not present.generation and (
+            taken := checks.address_in_use(wanted, self._consensus.addresses())
+        ):
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, taken)
         if before != after and (lacking := checks.lacking(after, health)):
             return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)
         replaced = members.leaving(wanted).keys() - members.leaving(present).keys()

@@ -181,6 +181,33 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
         traffic.judge(kv)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("release", "version"), [("0.2", 3), ("0.3", 4)])
+def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, release, version):
+    machines = mixed(release, "n1 n2 n3")
+    old = machines["n1"].environment
+    until(lambda: {in_use(each) for each in machines.values()} == {version}, LIMIT_S)
+    endpoints = ",".join(machine.endpoint for machine in machines.values())
+    traffic = Traffic(endpoints, pause_s=0.2)
+    try:
+        replace(machines, machines["n1"], None)
+        with Client(endpoints, timeout=LIMIT_S) as kv:
+            kv.transfer_leadership("n1")
+            kv.hold_upgrade(hold=True)
+            for environment, names in ((None, "n2 n3"), (old, "n1 n2 n3"), (None, "n1 n2 n3")):
+                for machine in machines.of(names):
+                    replace(machines, machine, environment)
+                assert {in_use(each) for each in machines.values()} == {version}
+                assert kv.state_hash().is_equal
+            kv.hold_upgrade(hold=False)
+        newest = {NEWEST_VERSION}
+        until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
+    finally:
+        traffic.end()
+    with machines["n3"].client() as kv:
+        traffic.judge(kv)
+
+
 @pytest.mark.parametrize("old", ["n3", "n1 n2"], ids=["an old node", "a new node"])
 def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
     machines = mixed("0.3", old)

@@ -152,6 +152,8 @@ def _check_compatible(view: View, hello: Hello) -> Problem | None:
     )
     differ = hello.members and hello.members.keys() != view.members
     if differ and view.switches.compare_names and not by_the_log:
+        if own.cluster_id and hello.rejoining and hello.members.keys() == {name}:
+            return Code.JOIN_NEEDS_UPGRADE.of(node=name, address=hello.address or "HOST:PORT")
         theirs, ours = ", ".join(sorted(hello.members)), ", ".join(sorted(view.members))
         return Code.MEMBERS_DIFFER.of(node=name, members=theirs, peer=own.name, peer_members=ours)
     return None

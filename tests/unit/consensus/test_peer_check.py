@@ -108,6 +108,11 @@ NOT_RECORDED = {
     "newer protocol": ({}, {"protocol_min": 2, "protocol_max": 2}, Code.PROTOCOL_MISMATCH),
     "older protocol": ({}, {"protocol_min": 0, "protocol_max": 0}, Code.PROTOCOL_MISMATCH),
     "older version": ({}, {"command_version": 3}, Code.VERSION_TOO_OLD),
+    "--join before the log has addresses": (
+        {},
+        {"cluster_id": 0, "rejoining": True, "members": {"B": 0}},
+        Code.JOIN_NEEDS_UPGRADE,
+    ),
     "other --peers": ({}, TWO_MEMBERS, Code.MEMBERS_DIFFER),
     "other --peers, B may bootstrap": (
         own(is_configured=True),

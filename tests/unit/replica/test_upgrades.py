@@ -16,7 +16,7 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.members import with_learners, without
+from kvraft.core.members import replacing, with_learners, without
 from kvraft.core.results import LimitsResult
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
 from kvraft.replica.leadership import MemberProposer
@@ -264,6 +264,24 @@ def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
     assert not isinstance(outcomes[0], Denied)
     assert list(rig.replica.machine.members) == ["n1", "n2"]
     assert any("without the absent members n3" in line for line in rig.runtime.events)
+
+
+@pytest.mark.parametrize("name", ["n3", "n4"])
+def test_the_replacement_of_an_absent_voter_upgrades_the_cluster(rig, name):
+    lose_n3(rig)
+    rig.submit(replacing(rig.replica.machine.configuration, "n3", name, "h:4"))
+
+    assert settle(rig) == [Upgrade(NEWEST_VERSION, ("n3",))]
+    assert [each.new for each in rig.replica.machine.configuration.replacements] == [name]
+
+
+def test_a_replacement_at_the_address_of_a_third_member_upgrades_nothing(rig, monkeypatch):
+    monkeypatch.setattr(rig.consensus, "addresses", lambda: {"n2": "h:2", "n3": "h:3"})
+    lose_n3(rig)
+    (denied,) = rig.submit(replacing(rig.replica.machine.configuration, "n3", "n4", "h:2"))
+
+    assert denied.message == "cannot add n4: h:2 is already the address of n2"
+    assert settle(rig) == []
 
 
 def put_on_hold(rig) -> None:
