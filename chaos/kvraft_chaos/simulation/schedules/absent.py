@@ -1,6 +1,9 @@
 """Scripted tests of upgrades and repairs while a member is absent."""
 
+from functools import partial
+
 from kvraft.core.commands import Reason
+from kvraft.core.members import without
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.set_aside import is_set_aside
@@ -44,8 +47,8 @@ def _is_reported_as_old(world: World, name: str) -> bool:
 
 
 def _removal(cluster: Cluster, at: str, name: str) -> Reason | None:
-    """Ask a node to remove a member; return the reason for a refusal, or None."""
-    outcomes = cluster.remove(at, name)
+    """Ask a node to remove a member with --force; return the reason for a refusal, or None."""
+    outcomes = cluster.ask(at, partial(without, name=name, allow_single=False, force=True))
     cluster.world.until(lambda: outcomes)
     return getattr(outcomes[0], "reason", None)
 
@@ -122,15 +125,15 @@ def a_repair_skips_an_absent_learner(world: World) -> Findings:
     return set()
 
 
-@schedule(size=4, settings=REAL)
+@schedule(size=6, settings=REAL)
 def a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner(world: World) -> Findings:
-    """C lacks the entry that has promoted D. B must keep its corrupt data while D is down."""
-    cluster = _mixed(world, "ABC")
-    cluster.join("D", "A")
-    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    """C lacks the entry that has promoted F. B must keep its corrupt data while F is down."""
+    cluster = _mixed(world, "ABCDE")
+    cluster.join("F", "A")
+    cluster.insist(lambda at: cluster.add(at, "F"), lambda: "F" in cluster.members)
     world.run(1.0)
     world.cut("A", "C")
-    world.restart("D")
-    world.until(lambda: "D" in cluster.voters)
-    world.crash("D")
+    world.restart("F")
+    world.until(lambda: "F" in cluster.voters)
+    world.crash("F")
     return findings(set_aside=_restart_damaged(world, "B"))
