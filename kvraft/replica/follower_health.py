@@ -63,7 +63,7 @@ class FollowerHealth:
     def _responds(self, peer: PeerStatus) -> bool:
         if not peer.connected or peer.contact_age_ms is None:
             return False
-        contacts = self._contacts.get(peer.name, ())
+        contacts = self._contacts.get(peer.name, deque())
         # A delay is usual if the member has responded again after it.
         usual = [it.age_ms for it in contacts if it.sent_at + ROUNDING_S < contacts[-1].sent_at]
         limit_ms = max([USUAL_AGE_MS, *usual]) + OVERDUE_MS

@@ -173,9 +173,6 @@ class Environment(Alarm, Protocol):
         """Return the disk and connection counters for the node's status."""
         ...
 
-    def confirm_move(self) -> str | None:
-        return self.consensus.confirm_move()
-
     def open_backup(self) -> BackupReader:
         """Open the current snapshot file."""
         ...
@@ -366,6 +363,9 @@ class Replica:
 
     def begin(self, without: Collection[str]) -> str | None:
         return self.consensus.bootstrap(without)
+
+    def confirm_move(self) -> str | None:
+        return self.consensus.confirm_move()
 
     def open_backup(self) -> BackupReader:
         """Open the current snapshot file."""
