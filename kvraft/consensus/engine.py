@@ -377,9 +377,8 @@ class RaftEngine:
     def _greet(self, peer: str, hello: Hello) -> bool:
         known, leader = self._links[peer].hello, self._leadership.current
         is_same = not known or known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)
-        if leader and (
-            hello.is_copy or not is_same
-        ):  # a copy may lack what its source acknowledged
+        # A copy may lack entries that its source has acknowledged.
+        if leader and (hello.is_copy or not is_same):
             leader.forget(peer)
         return known is not None and known.boot_id != hello.boot_id
 

@@ -498,10 +498,7 @@ class Replication:
         is_stale = message.sequence <= follower.stale_upto or not expected
         if is_stale and self._shared.switches.probe:
             return
-        hello = self._links[peer].hello
-        if isinstance(message, Progress) and hello is not None and hello.next_disk_id:
-            follower.match = 0  # a copy may be outdated, because it votes only under its new ID
-        elif follower.probe_must_match and follower.probe_sequence == message.sequence:
+        if follower.probe_must_match and follower.probe_sequence == message.sequence:
             # Ban the follower: it has lost acknowledged entries, and possibly its vote too.
             follower.has_lost = True
             self._handshake.distrust(peer, follower.match)
