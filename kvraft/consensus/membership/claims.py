@@ -63,9 +63,9 @@ class Claims:
     def second_store(self, mine: Hello) -> str | None:
         """Return why this node must stop serving, if its store has displaced an existing cluster.
 
-        An empty store that was bootstrapped without an operator yields to any former member. Other
-        stores were created on purpose. They yield only to a quorum of a cluster that lists all of
-        their members, so that a forgotten machine cannot stop them.
+        A single node that bootstrapped an empty store without an operator yields to any former
+        member. Other stores yield only to a quorum of a cluster that lists all of their members, so
+        that a forgotten machine cannot stop them.
         """
         other = self.newest
         if other is None or not other.members.get(mine.name):
@@ -77,7 +77,8 @@ class Claims:
         voters = other.members.keys() - other.learners
         has_quorum = 2 * len(voters.intersection(names)) > len(voters)
         is_inside = mine.members.keys() <= other.members.keys()
-        if not ((self._is_unattended and not mine.origin) or (has_quorum and is_inside)):
+        is_accident = self._is_unattended and not (mine.origin or self._shared.peers)
+        if not (is_accident or (has_quorum and is_inside)):
             return None
         return (
             f"{mine.name} is a member of cluster {other.cluster_id:016x} according to "

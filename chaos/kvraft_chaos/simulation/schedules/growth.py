@@ -118,3 +118,16 @@ def the_first_node_boots_empty_before_the_added_members(world: World) -> Finding
     for expected in ("state-divergence", "state-machine-safety", "node-stopped"):
         world.invariants.violations.pop(expected, None)
     return findings(second_store_serves=not is_stopped)
+
+
+@schedule(settings=HEEDING)
+def a_forgotten_machine_dials_a_new_cluster(world: World) -> Findings:
+    """One member of a deleted cluster must not stop the cluster that reuses its peers' names."""
+    Cluster(world, "ABC").boot()
+    engine = world["A"].engine()
+    own = engine.hello()
+    members = {**own.members, "D": own.disk_id + 2, "E": own.disk_id + 4}
+    forgotten = replace(own, name="D", cluster_id=own.cluster_id + 1, members=members)
+    world["A"].post(lambda: engine.check_hello(forgotten))
+    world.run(SETTLE_S)
+    return findings(stopped=world["A"].process is None)
