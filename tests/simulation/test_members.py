@@ -7,11 +7,12 @@ import pytest
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
+from kvraft_chaos.simulation.availability import LIMIT_S, SUSPEND_S, AvailabilityCheck
 from kvraft_chaos.simulation.campaign import draw_settings
 from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.members import MEMBERS, Cluster
 from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.runs import run_seed, run_seeds
 from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_history
 from kvraft_chaos.simulation.world import World
 from kvraft_chaos.workloads.keys import Register
@@ -77,6 +78,51 @@ def test_a_dialled_address_decides_which_machine_of_a_name_is_reached():
 
         assert world.network.dialled("A", "C") == old.addresses.own
         assert world["C"].process is None
+
+
+@pytest.mark.parametrize(
+    ("down", "violations"),
+    [("A", ["quorum-does-not-serve"]), ("AB", [])],
+    ids=["quorum", "minority"],
+)
+def test_an_outage_is_a_violation_only_while_a_quorum_is_healthy(down, violations):
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "ABC")
+        cluster.boot()
+        world.lead("A")
+        check = AvailabilityCheck(cluster)
+        check.poll()
+        world.run(1.0)
+        world.hold_timers("B", "C")  # they never start an election
+        world.crash(*down, power=True)
+        world.cut("B", "C")
+        world.run(4.0)
+        assert not check.suspends_faults
+
+        world.heal()
+        world.run(2 * SUSPEND_S)
+        assert check.suspends_faults is bool(violations)
+        world.run(LIMIT_S)
+        assert world.violations == violations
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize(
+    ("mutant", "kinds"),
+    [
+        ("detect_moves", {"quorum-retention", "leader-completeness", "election-safety"}),
+        ("first_connection_keeps_the_name", {"quorum-does-not-serve"}),
+        ("former_address_trusted", {"former-machine-recorded"}),
+        ("full_learner_promoted", {"promoted-with-a-full-disk"}),
+        ("promoted_before_the_dead_member_leaves", {"promoted-beside-the-dead"}),
+        ("reused_name_not_added", {"replacement-unfinished"}),
+    ],
+)
+def test_random_changes_detect_a_missing_safety_check(mutant, kinds):
+    runs = run_seeds(range(1, 200), workload=MEMBERS, mutant=mutant)
+
+    assert any(each.kind in kinds for run in runs for each in run.violations)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 16])

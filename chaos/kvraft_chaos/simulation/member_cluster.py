@@ -53,6 +53,8 @@ class Cluster:
         """Callbacks that get the old and the new configuration, and the log index of the change."""
         self.former_members: set[str] = set()
         """The names that have been removed from the cluster at any time."""
+        self.erased: set[SimulatedNode] = set()
+        """The old machines that have an empty disk, which the cluster has not recorded."""
         self.dead: set[str] = set()
         """The members whose machines have failed, and stay off while they are being replaced."""
         self._first = tuple(first)
@@ -116,6 +118,11 @@ class Cluster:
         self.world.shared.trace(f"{member} is recorded: {owner.machine if owner else member.name}")
         if member.disk_id:
             self.world[member.name].replaced = owner is not None
+        address = next((it.address for it in self.listed.peers if it.name == member.name), "")
+        if owner and owner in self.erased and address not in ("", owner.addresses.own):
+            detail = f"{owner.machine} is empty, and the log has {member.name} at {address}"
+            self.world.invariants.report("former-machine-recorded", detail)
+        self.erased -= {owner}
 
     def old_machine_of(self, name: str) -> SimulatedNode | None:
         """Return the old machine that has a member's recorded disk instead of the member."""

@@ -124,6 +124,7 @@ class OldMachineNemesis(MemberNemesis):
         machines of all initial members would correctly bootstrap a new cluster.
         """
         old.wipe()
+        self._cluster.erased.add(old)
         old.rejoin |= old.name == self._world.names[0]
         self._may_revive(old, "empty_machines_revived")
 
