@@ -115,9 +115,12 @@ class DataDirectory:
 
     def detect_copy(self) -> None:
         """Record a move if this directory is a copy. Call this after the log has been opened."""
-        if self.identity.cluster_id and self._location.has_changed():
+        identity = self.identity
+        if (identity.cluster_id or identity.rejoining) and self._location.has_changed():
+            # A node that has not joined yet needs no confirmation, because it cannot vote anyway.
+            move = Move.UNCONFIRMED if identity.cluster_id else Move.CONFIRMED
             # Discard a pending disk ID, because the source directory has that ID too.
-            self.facts.save(replace(self.facts.metadata, move=Move.UNCONFIRMED, next_disk_id=0))
+            self.facts.save(replace(self.facts.metadata, move=move, next_disk_id=0))
         self._location.save()
 
     def require_in_place(self) -> None:

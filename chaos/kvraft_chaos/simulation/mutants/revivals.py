@@ -1,10 +1,15 @@
-"""Injected bugs in the handling of an old machine that runs beside a member's new machine."""
+"""Injected bugs that let the old machine of a moved member interfere with the new machine."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Hello
+from kvraft.consensus.links import Links
+from kvraft.consensus.membership import moves
 from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.storage.directory import DataDirectory
+from kvraft.storage.node_metadata import Move, NodeMetadata
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 
@@ -24,3 +29,56 @@ def copy_inherits_acknowledgements() -> Patch:
         return greet(self, peer, replace(hello, is_copy=False))
 
     return replaced(RaftEngine, "_greet", as_the_source)
+
+
+def _after_detection(change: Callable[[DataDirectory, NodeMetadata], NodeMetadata]) -> Patch:
+    """Let `change` alter the node metadata of a copy; it also gets the metadata from before."""
+    detect_copy = DataDirectory.detect_copy
+
+    def altered(self: DataDirectory) -> None:
+        before = self.facts.metadata
+        detect_copy(self)
+        if self.facts.metadata != before:
+            self.facts.save(change(self, before))
+
+    return replaced(DataDirectory, "detect_copy", altered)
+
+
+@mutant("a_member_is_down_during_a_move", "serves-unrecorded")
+def copy_votes_at_once() -> Patch:
+    """Bug: a copied directory votes before the other voters have recorded its new disk ID."""
+    return _after_detection(lambda it, _: replace(it.facts.metadata, move=Move.CONFIRMED))
+
+
+@mutant("a_waiting_copy_is_copied_again", "shares-a-disk-id")
+def copy_keeps_a_pending_disk_id() -> Patch:
+    """Bug: a copy registers the new disk ID that its source has generated."""
+    return _after_detection(
+        lambda it, before: replace(it.facts.metadata, next_disk_id=before.next_disk_id)
+    )
+
+
+@mutant("a_node_is_copied_before_it_has_joined", "shares-a-disk-id")
+def empty_copy_keeps_its_disk_id() -> Patch:
+    """Bug: a directory that was copied before it had joined keeps the disk ID of its source."""
+    return _after_detection(
+        lambda it, before: it.facts.metadata if it.identity.cluster_id else before
+    )
+
+
+@mutant("the_old_machine_of_a_cloned_disk_boots", "old-machine-serves")
+def new_address_keeps_the_disk_id() -> Patch:
+    """Bug: a node at a new address keeps its disk ID, although its disk may be a clone."""
+    return replaced(moves, "_move_of", lambda _, local, __: Move(local.identity.metadata.move))
+
+
+@mutant("a_move_is_confirmed_while_the_source_runs", "confirmed")
+def move_confirmed_despite_refusals() -> Patch:
+    """Bug: a move can be confirmed although the peers are connected to the source."""
+    confirm_move = Membership.confirm_move
+
+    def regardless(self: Membership) -> str | None:
+        with replaced(Links, "refusals", lambda _: {}):
+            return confirm_move(self)
+
+    return replaced(Membership, "confirm_move", regardless)

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvraft_chaos.simulation.member_cluster import Cluster
+from kvraft_chaos.simulation.member_cluster import Cluster, disk_ids
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
@@ -54,3 +54,42 @@ def a_copy_starts_before_its_source_stops(world: World) -> Findings:
     world.heal()
     world.run(2 * SETTLE_S)
     return findings(never_joins=world["C"].disk_lost)
+
+
+@schedule(settings=REAL)
+def a_waiting_copy_is_copied_again(world: World) -> Findings:
+    """The second copy must not ask for the disk ID that the first copy has generated."""
+    cluster = bootstrapped(world, "ABC")
+    world.crash("A", "B")
+    _copy(cluster, "C")
+    first = _copy(cluster, "C")
+    shared = disk_ids(first.disk)
+    world.restart("A", "B")
+    world.until(lambda: not world["C"].disk_lost)
+    return findings(shares_a_disk_id=cluster.disks["C"] in shared)
+
+
+@schedule(size=4, settings=REAL)
+def a_node_is_copied_before_it_has_joined(world: World) -> Findings:
+    """The source has no data, but it must not pass for the member that its copy becomes."""
+    cluster = bootstrapped(world, "ABC")
+    cluster.join("D", "A")
+    world.restart("D")
+    old = _copy(cluster, "D")
+    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.voters)
+    return findings(shares_a_disk_id=cluster.disks["D"] in disk_ids(old.disk))
+
+
+@schedule(settings=REAL)
+def a_move_is_confirmed_while_the_source_runs(world: World) -> Findings:
+    """A confirmation states that the source is gone, so it must fail while peers see the source."""
+    cluster = bootstrapped(world, "ABC")
+    old = _copy(cluster, "C")
+    world.crash("C")
+    old.start()
+    world.run(0.3)
+    world.restart("C")
+    world.until(lambda: world["C"].refused_by("A"))
+    errors: list[str | None] = []
+    world["C"].post(lambda: errors.append(world["C"].engine().confirm_move()))
+    return findings(confirmed=errors == [None])
