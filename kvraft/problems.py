@@ -226,12 +226,6 @@ class Code(Enum):
     """A learner is not promoted, because it has not yet caught up with the leader."""
     PROMOTION_NEEDS_QUORUM = "other members: {detail}"
     """A learner is not promoted, because the enlarged cluster would lack an up-to-date majority."""
-    PROMOTION_NEEDS_VOTER = (
-        "the return or removal of {members}, without which the store would stop if the new voter "
-        "failed",
-        "start {members}, or run `kvraft member remove` for a voter that will not return",
-    )
-    """A learner is not promoted, because the quorum would depend on it while a voter is down."""
     REPLACEMENT_NEEDS_VOTER = (
         "{members}, because the healthy {old} is not removed while another voter is unreachable",
         "start, replace or remove {members}, or repeat `kvraft member replace` with --force",

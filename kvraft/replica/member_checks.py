@@ -9,14 +9,9 @@ from kvraft.problems import Code, Problem
 from kvraft.replica.follower_health import Health
 
 
-def spare(names: AbstractSet[str], health: Health) -> int:
-    """Return how many further failures these voters survive; negative if they lack a quorum."""
-    return len(names & health.current) - (len(names) // 2 + 1)
-
-
 def lacking(names: AbstractSet[str], health: Health) -> str | None:
     """Return an error message if these voters would have no reachable, up-to-date majority."""
-    if spare(names, health) >= 0:
+    if 2 * len(names & health.current) > len(names):
         return None
     return (
         f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, because "
@@ -70,26 +65,9 @@ def before_promotion(
         return Code.PROMOTION_NEEDS_QUORUM.of(detail=why)
     if old:
         return None
-    return paused(present, name, health) or indispensable(present, name, ready, health)
-
-
-def indispensable(
-    present: Configure, name: str, ready: AbstractSet[str], health: Health
-) -> Problem | None:
-    """Return a warning if a promotion would turn a failure of the new node into an outage.
-
-    Such a promotion is allowed if the next change follows at once and ends that risk.
-    """
-    names = voters(present)
-    if spare(names, health) < 0 or spare(names | {name}, health) > 0:
-        return None
-    if any(paused(present, other, health) is None for other in ready - {name}):
-        return None
-    if len(names) == 1:
+    if len(names) == len(ready) == 1:
         return Code.PROMOTION_NEEDS_LEARNER.of()
-    if any(each.new == name and each.is_forced for each in leaving(present).values()):
-        return None
-    return Code.PROMOTION_NEEDS_VOTER.of(members=", ".join(sorted(names - health.current)))
+    return paused(present, name, health)
 
 
 def before_retirement(present: Configure, old: str, health: Health) -> Problem | None:

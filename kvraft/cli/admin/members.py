@@ -122,8 +122,8 @@ def add_members(
     `kvraft serve --join`; the leader promotes each learner once it has caught up. The exit status
     is 1 if --wait expires first. The members then stay learners, and you can run the command again.
 
-    While one of three voters is unreachable, a single learner is not promoted until that voter
-    returns or is removed. To replace a voter, use `kvraft member replace`.
+    To replace a voter, use `kvraft member replace`, which never enlarges the quorum while that
+    voter is unreachable.
     """
     new = _addresses(members)
     with settings.client() as kv:
@@ -133,6 +133,8 @@ def add_members(
         else:
             found = _await_voters(settings, kv, new, found, wait)
     _print_result(settings, _roles(found, [*new]), found)
+    if down := ", ".join(name for name in _voters(found) if found[name].reachable is False):
+        note(f"{down} cannot be reached: start the node, or run kvraft member remove")
 
 
 @app.client_command("remove", "kvraft member remove n3")

@@ -41,12 +41,6 @@ def reused_name_not_added() -> Patch:
     return replaced(members, "admitted", lambda present: present)
 
 
-@mutant("a_member_is_added_while_one_of_three_is_dead", "does-not-serve")
-def quorum_depends_on_a_new_voter() -> Patch:
-    """Bug: a learner is promoted although its failure would then stop the store."""
-    return replaced(member_checks, "indispensable", _nothing)
-
-
 @mutant("a_healthy_member_is_removed_while_another_is_dead", "healthy-removed")
 def healthy_member_removed() -> Patch:
     """Bug: a healthy voter is removed without force while another voter is dead."""

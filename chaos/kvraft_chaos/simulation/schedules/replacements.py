@@ -178,19 +178,13 @@ def a_replacement_is_cancelled_and_its_dead_member_returns(world: World) -> Find
 
 
 @schedule(size=4, settings=REAL)
-def a_member_is_added_while_one_of_three_is_dead(world: World) -> Findings:
-    """The two healthy voters must keep serving if the new node fails."""
+def a_dead_member_is_replaced_by_an_addition_and_a_removal(world: World) -> Findings:
+    """Clients of release 0.3 replace a member in two steps, and wait for the promotion first."""
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
-    _learners(cluster, "D")
-    world.run(SETTLE_S)
-    told = _warns(world, Code.PROMOTION_NEEDS_VOTER)
-    world.crash("D")
-    if not serves(world):
-        return findings(does_not_serve=True)
-    world.restart("D")
+    cluster.grow("D")
     cluster.shrink("C")
-    return findings(not_told=not told, unfinished=not _ends_with(cluster, "ABD"))
+    return findings(unfinished=not _ends_with(cluster, "ABD"))
 
 
 @schedule(size=6, settings=REAL)
