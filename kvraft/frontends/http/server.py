@@ -208,6 +208,9 @@ class HttpServer:
             response = await serve(request, Query(request.target.partition("?")[2]))
         except (CallError, ProblemError) as error:
             response = problem_of(error, self._services).response()
+            if isinstance(error, CallError) and error.reason is Reason.NO_QUORUM:
+                # Through a load balancer, a new connection may reach a node that has a quorum.
+                request.connection.close_after_response()
         except ClientGoneError:
             raise
         except Exception as error:  # a bug in a handler fails only this request

@@ -122,6 +122,15 @@ async def test_an_error_has_all_details_that_grpc_gives(http):
     )  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("reason", "header"), [(Reason.NO_QUORUM, "close"), (Reason.OVERLOAD, None)]
+)
+async def test_only_a_node_without_a_quorum_ends_the_connection(http, reason, header):
+    http.node.script = [Denied(reason, Outcome.NOT_APPLIED, "refused")]
+
+    assert (await http.ask("PUT", "/v1/kv/a", "1")).headers.get("connection") == header
+
+
 @pytest.mark.parametrize("reason", STATUS)
 async def test_every_reason_has_a_status(http, reason):
     http.node.script = [Denied(reason, Outcome.NOT_APPLIED, "so it is")]
