@@ -41,12 +41,16 @@ metadata:
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   # `replicas` is left out on purpose; set it with `kubectl scale`. With a number here, applying this file again would
-  # shrink a cluster that has grown, and delete the removed pods' volumes.
+  # stop the additional members of a cluster that has grown.
   serviceName: kvraft-peers
   podManagementPolicy: Parallel # no pod becomes ready until a quorum of pods is running
   persistentVolumeClaimRetentionPolicy:
-    whenScaled: Delete # a removed member can be added again only with an empty data directory
+    whenScaled: Retain # `kubectl replace` also scales down, so Delete would destroy a quorum of volumes
     whenDeleted: Retain
+  # A rolling update of parallel pods would stop a second member while one is down. rollout.sh replaces the pods.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null # removes the default values from a StatefulSet that had rolling updates
   selector:
     matchLabels: {app.kubernetes.io/name: kvraft}
   template:
@@ -55,7 +59,7 @@ spec:
     spec:
       enableServiceLinks: false # service links would inject KVRAFT_ variables that collide with the node's settings
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 20
+      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -78,12 +82,16 @@ spec:
             - bash
             - -c
             - |
+              # kvraft 0.3 needs 0.0.0.0 to accept IPv4 connections.
+              if [[ -e /opt/kvraft/wheels/kvraft-0.3.0-py3-none-any.whl ]]; then
+                export KVRAFT_LISTEN=0.0.0.0:4379 KVRAFT_PEER_LISTEN=0.0.0.0:4380 KVRAFT_HTTP_LISTEN=0.0.0.0:4381
+              fi
               # The first three pods are the initial members. Additional pods join the existing cluster.
               if ((${KVRAFT_NAME##*-} < 3)); then
                 exec kvraft serve --peers \
                   kvraft-0=kvraft-0.kvraft-peers:4380,kvraft-1=kvraft-1.kvraft-peers:4380,kvraft-2=kvraft-2.kvraft-peers:4380
               fi
-              exec kvraft serve --join kvraft-0.kvraft-peers:4380 --peer-advertise "$KVRAFT_NAME.kvraft-peers:4380"
+              exec kvraft serve --join=kvraft-{2,1,0}.kvraft-peers:4380 --peer-advertise "$KVRAFT_NAME.kvraft-peers:4380"
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -95,31 +103,42 @@ spec:
             - {name: KVRAFT_REJOIN, value: "true"}
             # A subdirectory is used because the node must own its data directory, and root owns the mount point.
             - {name: KVRAFT_DATA_DIR, value: /var/lib/kvraft/data}
-            - {name: KVRAFT_LISTEN, value: "0.0.0.0:4379"}
-            - {name: KVRAFT_PEER_LISTEN, value: "0.0.0.0:4380"}
-            - {name: KVRAFT_HTTP_LISTEN, value: "0.0.0.0:4381"}
+            - {name: KVRAFT_LISTEN, value: "[::]:4379"}
+            - {name: KVRAFT_PEER_LISTEN, value: "[::]:4380"}
+            - {name: KVRAFT_HTTP_LISTEN, value: "[::]:4381"}
             - {name: KVRAFT_ADVERTISE, value: "$(KVRAFT_NAME).kvraft-peers.$(NAMESPACE).svc:4379"}
             - name: KVRAFT_HTTP_HOST
-              value: kvraft,kvraft.$(NAMESPACE),kvraft.$(NAMESPACE).svc,kvraft.$(NAMESPACE).svc.cluster.local
+              value: >-
+                kvraft, kvraft.$(NAMESPACE), kvraft.$(NAMESPACE).svc, kvraft.$(NAMESPACE).svc.cluster.local,
+                $(KVRAFT_NAME).kvraft-peers.$(NAMESPACE), $(KVRAFT_NAME).kvraft-peers.$(NAMESPACE).svc.cluster.local
             # Used by CLI commands that run through `kubectl exec`.
             - name: KVRAFT_ENDPOINTS
-              value: kvraft-0.kvraft-peers:4379,kvraft-1.kvraft-peers:4379,kvraft-2.kvraft-peers:4379
+              value: >-
+                kvraft-0.kvraft-peers.$(NAMESPACE).svc:4379,
+                kvraft-1.kvraft-peers.$(NAMESPACE).svc:4379,
+                kvraft-2.kvraft-peers.$(NAMESPACE).svc:4379
+            - {name: KVRAFT_STATUS_ALL, value: "true"}
           ports:
             - {name: grpc, containerPort: 4379}
             - {name: peer, containerPort: 4380}
             - {name: http, containerPort: 4381}
           startupProbe: # passes once the node has loaded its data
             grpc: {port: 4379, service: liveness}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 4
-            failureThreshold: 120
+            failureThreshold: 300
           livenessProbe: # also passes without a quorum, which a restart would not restore
             grpc: {port: 4379, service: liveness}
             timeoutSeconds: 4
-          readinessProbe: # passes on a voter that has caught up, so rolling updates wait for each node
+          readinessProbe: # passes on a voter that has caught up, and fails within seconds without a quorum
             grpc: {port: 4379}
-            periodSeconds: 5
-            timeoutSeconds: 4
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: 2 # one failure can be an election, which affects all pods at once
+          lifecycle:
+            preStop: # keeps serving until the service has stopped sending new connections to this pod
+              exec: {command: [sleep, "5"]}
+          terminationMessagePolicy: FallbackToLogsOnError # `kubectl describe pod` shows why a node exited
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 1Gi} # also limits the size of the store

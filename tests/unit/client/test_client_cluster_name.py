@@ -4,6 +4,7 @@ import pytest
 from named_node import NamedNodes
 from own_time import own_time
 
+from kvraft.formats.cluster_name import abbreviated
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.errors import UpgradePending
 
@@ -22,6 +23,12 @@ def test_the_right_cluster_is_served(nodes, connect):
     assert kv.get("k") == "v"
     assert [each.cluster_name for each in kv.status()] == ["shop"]
     assert kv.limits()
+
+
+def test_a_long_name_matches_the_abbreviation_that_nodes_store(nodes, connect):
+    name = f"kvraft.{'n' * 63}"
+    kv = connect(nodes.start(abbreviated(name)), cluster=name)
+    assert kv.put("k", "v").version == 1
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Replaces the outdated pods of the StatefulSet kvraft one at a time, and never stops a member while another is down.
+# See docs/kubernetes.md.
+#
+#   [TIMEOUT=SECONDS] rollout.sh [KUBECTL OPTION...]     for example: rollout.sh --namespace shop
+#
+# TIMEOUT (600) limits the wait before each pod. The script keeps no state, so you can interrupt it and run it again.
+set -euo pipefail
+
+options=("$@")
+timeout=${TIMEOUT:-600}
+
+# Runs in a pod, and prints the voters that are down or disconnected. The first argument is the pod that is about to
+# stop, and the others are the ready pods. Readiness alone would miss a member without a pod, and a member that still
+# dials a replaced pod's old address.
+read -rd '' MISSING_VOTERS <<'END' || true
+import os, sys
+from kvraft_client import Client, KvraftError
+
+# The pod may run kvraft 0.3, which has no Client.from_env.
+names = {"cluster": "CLUSTER", "ca": "TLS_CA", "cert": "TLS_CERT", "key": "TLS_KEY"}
+access = {option: os.environ.get(f"KVRAFT_{name}") or None for option, name in names.items()}
+leaving, *ready = sys.argv[1:]
+try:
+    with Client(os.environ["KVRAFT_ENDPOINTS"], **access) as kv:
+        voters = {it.name: it.endpoint for it in kv.members() if not it.is_learner and it.name != leaving}
+except KvraftError as error:
+    sys.exit(str(error))
+up = {}
+if endpoints := [endpoint for name, endpoint in voters.items() if endpoint and name in ready]:
+    with Client(endpoints, **access) as kv:
+        up = {it.name: {peer.name for peer in it.peers if peer.connected} for it in kv.status() if it.quorum_reachable}
+print(*(name for name in voters if name not in up or up.keys() - {name} - up[name]), end="")
+END
+
+REVISION='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision}'
+PODS='{range .items[*]}{.metadata.name},{.metadata.labels.controller-revision-hash},'
+PODS+='{.status.conditions[?(@.type=="Ready")].status},'
+PODS+='{.status.containerStatuses[?(@.name=="kvraft")].state.running.startedAt},'
+PODS+='{.metadata.deletionTimestamp}{"\n"}{end}'
+
+kube() { kubectl ${options[@]+"${options[@]}"} "$@"; }
+
+# Lists the `ready` pods, and finds the first pod of each kind: `stopped` (outdated, and its node does not run),
+# `unready` (outdated and not ready), `outdated` and `terminating`.
+read_pods() {
+    local state generation observed wanted name revision is_ready started deleted
+    ready=() stopped='' unready='' outdated='' terminating=''
+    state=$(kube get statefulset kvraft -o "jsonpath=$REVISION") || exit
+    IFS=, read -r generation observed wanted <<<"$state"
+    [[ $observed == "$generation" ]] || return 1
+    state=$(kube get pods -l app.kubernetes.io/name=kvraft,statefulset.kubernetes.io/pod-name -o "jsonpath=$PODS") || exit
+    while IFS=, read -r name revision is_ready started deleted; do
+        if [[ $deleted ]]; then
+            : "${terminating:=$name}"
+            continue
+        fi
+        [[ $is_ready != True ]] || ready+=("$name")
+        if [[ $revision != "$wanted" ]]; then
+            : "${outdated:=$name}"
+            [[ $is_ready == True ]] || : "${unready:=$name}"
+            [[ $started ]] || : "${stopped:=$name}"
+        fi
+    done <<<"$state"
+}
+
+# Sets `next` to the pod that can be replaced now, or to "" if all pods are current. If the rollout must wait, sets
+# `reason` and fails.
+choose_next() {
+    local missing
+    reason="Kubernetes has not processed the latest change of the StatefulSet"
+    read_pods || return 1
+    next=$stopped
+    [[ -z $stopped ]] || return 0
+    reason="$terminating is still terminating"
+    [[ -z $terminating ]] || return 1
+    reason="no pod is ready"
+    ((${#ready[@]})) || return 1
+    next=${unready:-$outdated}
+    reason="${ready[0]} cannot list the members"
+    missing=$(kube exec "${ready[0]}" -c kvraft -- python -c "$MISSING_VOTERS" "$next" "${ready[@]}") || return 1
+    reason="these members are down or disconnected: $missing"
+    [[ -z $missing ]]
+}
+
+while :; do
+    deadline=$((SECONDS + timeout)) shown=''
+    until choose_next; do
+        if ((SECONDS >= deadline)); then
+            echo "rollout.sh: gave up after $timeout s, because $reason. Find the cause with" \
+                "\`kubectl describe pod\` and \`kubectl logs\`, correct it, and run this script again." >&2
+            exit 1
+        fi
+        [[ $reason == "$shown" ]] || echo "waiting: $reason"
+        shown=$reason
+        sleep 2
+    done
+    [[ $next ]] || break
+    kube delete pod "$next"
+done
+echo "all pods are up to date, and all voters are ready"

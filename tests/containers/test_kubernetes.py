@@ -1,0 +1,360 @@
+"""The commands of docs/kubernetes.md on a real Kubernetes, under a steady writer with a lock.
+
+The tests run only in the context KVRAFT_TEST_KUBE_CONTEXT, in namespaces of their own. The cluster
+needs a default storage class and the image KVRAFT_TEST_IMAGE, and must allow NET_ADMIN. If
+KVRAFT_TEST_OLD_IMAGE names an image of kvraft 0.3, the upgrade test starts from that image.
+"""
+
+import json
+import os
+import re
+import secrets
+import time
+from contextlib import contextmanager
+from itertools import pairwise
+
+import pytest
+from kubernetes_namespace import (
+    IMAGE,
+    MANIFEST,
+    ROOT,
+    Namespace,
+    container_of,
+    is_ready,
+    poll,
+    program,
+    started_at,
+    uids,
+)
+from released import text_of
+
+CONTEXT = os.environ.get("KVRAFT_TEST_KUBE_CONTEXT")
+OLD_IMAGE = os.environ.get("KVRAFT_TEST_OLD_IMAGE") or IMAGE
+pytestmark = [
+    pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
+    pytest.mark.timeout(900),
+]
+
+PAGE = (ROOT / "docs/kubernetes.md").read_text()
+BLOCKS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+START, BOOTSTRAP, UPGRADE, RESTART, GROW, SHRINK, REPLACE_VOLUME, RECREATE, EXPAND = BLOCKS
+WAIT_S = 5.0
+"""The longest time between two acknowledged writes while a majority of pods runs."""
+RECOVERY_S = 40.0
+"""The longest time from the return of a majority of pods to the next acknowledged write."""
+PARTITION_S = 15.0
+"""Longer than the TTL of the writer's lock."""
+NO_IMAGE = "INVALID"
+"""An image name that fails without a request to any registry."""
+REMOVED_STATUS = 4
+STORED_KEYS = """
+from kvraft_client import Client
+with Client("kvraft:4379") as kv:
+    print(*(entry.key.decode() for entry in kv.list("")))
+"""
+
+
+def scale(replicas):
+    return f"kubectl scale statefulset kvraft --replicas {replicas}"
+
+
+def acknowledged_since(kind, before, events):
+    """Return one connection's acknowledged writes, starting with the last of those in `before`."""
+    old, every = (
+        [it for it in each if it["kind"] == kind and "key" in it] for each in (before, events)
+    )
+    return every[len(old) - 1 :]
+
+
+def longest_wait(writes):
+    """Return the longest time between two writes, and when it ended."""
+    return max((after["at"] - last["at"], after["at"]) for last, after in pairwise(writes))
+
+
+class Writer:
+    """The pod that runs kubernetes_writer.py, and the checks of its writes."""
+
+    def __init__(self, kube, show):
+        self._kube, self._show = kube, show
+        container = {"name": "writer", "image": IMAGE, "command": program("kubernetes_writer")}
+        container["resources"] = {"requests": {"cpu": "200m"}}
+        spec = {"containers": [container], "restartPolicy": "Never"}
+        spec |= {"enableServiceLinks": False, "terminationGracePeriodSeconds": 0}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer"}, "spec": spec}
+        kube.run("kubectl create -f -", json.dumps(pod))
+        poll(lambda: started_at(kube.get("pod writer")), "the writer's pod")
+
+    def _events(self):
+        lines = self._kube.run("kubectl logs writer").split("\n")[:-1]
+        return [json.loads(line) for line in lines if line.startswith("{")]
+
+    def _await_writes(self):
+        """Wait until each connection has had a new write acknowledged; return all events."""
+        known = len(self._events())
+
+        def written():
+            events = self._events()
+            kinds = {each["kind"] for each in events[known:] if "key" in each}
+            return kinds == {"grpc", "http", "keepalive"} and events
+
+        return poll(written, "acknowledged writes")
+
+    @contextmanager
+    def _step(self, name):
+        """Check that a step loses no write, and print its figures, which fill the yielded dict."""
+        before, began, figures = self._await_writes(), time.monotonic(), {}
+        yield figures
+        events = self._await_writes()
+        stored = self._kube.run("kubectl exec -i writer -- python -", STORED_KEYS).split()
+        acknowledged = {each["key"] for each in events if "key" in each}
+        lost = acknowledged.difference(stored)
+        writes = acknowledged_since("grpc", before, events)
+        errors = [each for each in events[len(before) :] if "error" in each]
+        figures["wait_s"], figures["resumed"] = longest_wait(writes)
+        figures["http_wait_s"], _ = longest_wait(acknowledged_since("keepalive", before, events))
+        figures["kept_lock"] = writes[0]["token"] == writes[-1]["token"]
+        figures["http_errors"] = [each for each in errors if each["kind"] != "grpc"]
+        self._show(
+            f"{name}: took {time.monotonic() - began:.0f} s; lost {len(lost)} of "
+            f"{len(acknowledged)} writes; longest wait {figures['wait_s']:.1f} s; lock "
+            f"{'kept' if figures['kept_lock'] else 'lost'}; "
+            f"{len(figures['http_errors'])} HTTP errors; longest HTTP wait "
+            f"{figures['http_wait_s']:.1f} s"
+        )
+        assert not lost
+
+    @contextmanager
+    def undisturbed(self, name, *, http=True):
+        """Check a step that keeps a majority. With `http`, no HTTP request may fail either."""
+        with self._step(name) as figures:
+            yield
+        assert figures["wait_s"] <= WAIT_S
+        assert figures["kept_lock"]
+        assert figures["http_wait_s"] < PARTITION_S
+        assert not (http and figures["http_errors"]), figures["http_errors"]
+
+    @contextmanager
+    def recovering(self, name):
+        """Check a step that stops a majority of three pods, and starts them again."""
+        with self._step(name) as figures:
+            yield
+            pods = self._kube.await_pods(3)
+        _, majority_at, _ = sorted(map(started_at, pods.values()))
+        recovery_s = figures["resumed"] - majority_at
+        self._show(f"{name}: writes resumed {recovery_s:.0f} s after a majority of pods ran")
+        assert recovery_s <= RECOVERY_S
+
+
+@contextmanager
+def namespace(length, folder):
+    name = f"kvraft-test-{secrets.token_hex(4)}".ljust(length, "x")
+    kube = Namespace(CONTEXT, name, folder)
+    kube.run(f"kubectl create namespace {name}")
+    try:
+        poll(lambda: kube.attempt("kubectl get sa default").returncode == 0, "the service account")
+        yield kube
+    finally:
+        kube.run(f"kubectl delete namespace {name} --wait=false")
+
+
+@contextmanager
+def diagnosed(kube):
+    """Print the pods' logs after the block; pytest shows them if the test fails."""
+    try:
+        yield
+    finally:
+        print(kube.diagnosis())  # noqa: T201
+
+
+@pytest.fixture(scope="module")
+def show(pytestconfig):
+    """Return a function that prints a line, even if the test passes."""
+
+    def line(text):
+        with pytestconfig.pluginmanager.get_plugin("capturemanager").global_and_fixture_disabled():
+            print(f"\n    {text}", end=" ")  # noqa: T201
+
+    return line
+
+
+class TestNewInstallation:
+    """The tests share one cluster. Each test starts and ends with three connected pods."""
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def started(tmp_path_factory, show):
+        """Start kvraft in a namespace with the longest name that Kubernetes allows."""
+        with namespace(63, tmp_path_factory.mktemp("kubernetes")) as kube:
+            with diagnosed(kube):
+                kube.write_manifest()
+                apply, scale_up = START.splitlines()
+                kube.run(apply)
+                # The first node asks for its peers' names, so DNS caches that they do not exist.
+                kube.await_pods(1, lambda pod: container_of(pod).get("started"))
+                kube.run(scale_up)
+                pods = kube.await_pods(3, started_at)
+                assert not any(map(is_ready, pods.values()))
+                kube.run(BOOTSTRAP)
+                kube.await_pods(3)
+                writer = Writer(kube, show)
+            yield kube, writer
+
+    @pytest.fixture
+    def kube(self, started):
+        kube, _ = started
+        with diagnosed(kube):
+            kube.await_pods(3)
+            # Pods that started together are ready before each has resolved all of its peers.
+            kube.run("deploy/rollout.sh")
+            yield kube
+
+    @pytest.fixture
+    def writer(self, started):
+        return started[1]
+
+    def test_a_pod_answers_http_under_each_of_its_names(self, kube):
+        for suffix in ("", f".{kube.name}", f".{kube.name}.svc"):
+            for host in ("kvraft", "kvraft-0.kvraft-peers"):
+                url = f"http://{host}{suffix}:4381/v1/kv?limit=1"
+                code = f"from urllib.request import urlopen; print(urlopen('{url}').status)"
+                assert kube.run("kubectl exec -i writer -- python -", code) == "200\n"
+
+    @pytest.mark.parametrize("role", ["follower", "leader"])
+    def test_a_partition_of_the_pod_that_serves_the_writer(self, kube, writer, role):
+        with writer.undisturbed(f"partition of the {role}", http=False):
+            serving = poll(lambda: kube.pod_serving("writer"), "the writer's connection")
+            leader = serving if role == "leader" else min(kube.pods().keys() - {serving})
+            kube.run(f"kubectl exec kvraft-0 -- kvraft transfer {leader}")
+            assert kube.pod_serving("writer") == serving
+            kube.partition(serving, PARTITION_S)
+            kube.await_pods(3)
+
+    @pytest.mark.parametrize(
+        ("command", "left"), [(scale(0), 0), (f"kubectl replace -f {MANIFEST}", 1)]
+    )
+    def test_stopping_pods_keeps_their_volumes(self, kube, writer, command, left):
+        claims = uids(kube.claims())
+        with writer.recovering(command):
+            kube.run(command)
+            kube.await_pods(left, bool)
+            kube.run(scale(3))
+        assert uids(kube.claims()) == claims
+
+    def test_a_rollout_with_one_pod_down_stops_no_second_pod(self, kube, writer):
+        restart, rollout = RESTART.splitlines()
+        before = uids(kube.pods())
+        healthy = {name: before[name] for name in ("kvraft-1", "kvraft-2")}
+        with writer.undisturbed("failure of one pod", http=False):
+            kube.run(f"kubectl set image pod/kvraft-0 kvraft={NO_IMAGE}")
+            poll(lambda: not is_ready(kube.get("pod kvraft-0")), "kvraft-0 to stop")
+
+        with writer.undisturbed("rollout with one pod down"):
+            kube.write_manifest(NO_IMAGE)
+            kube.run(restart)
+            failed = kube.attempt(f"export TIMEOUT=5\n{UPGRADE}")
+            assert failed.returncode == 1
+            assert "down or disconnected: kvraft-0" in failed.stderr
+            assert healthy.items() <= uids(kube.pods()).items()
+
+            kube.write_manifest()
+            kube.run(UPGRADE)
+            pods = kube.pods()
+            assert all(map(is_ready, pods.values()))
+            assert not before.items() & uids(pods).items()
+            kube.run(rollout)
+            assert uids(kube.pods()) == uids(pods)
+
+    def test_growing_shrinking_and_growing_again(self, kube, writer):
+        five = {f"kvraft-{number}" for number in range(5)}
+        with writer.undisturbed("growing"):
+            kube.run(GROW)
+            kube.run(f"kubectl apply -f {MANIFEST}")
+            kube.await_pods(5)
+            poll(lambda: kube.status().keys() == five, "five members in the status")
+
+        with writer.undisturbed("shrinking, without deleting the claims"):
+            kube.run(SHRINK.replace("kubectl delete pvc", "kubectl get pvc"))
+            assert kube.status().keys() == five - {"kvraft-3", "kvraft-4"}
+            assert len(kube.claims()) == 5
+
+        with writer.undisturbed("growing onto retained volumes"):
+            scale_up, add = GROW.splitlines()
+            kube.run(scale_up)
+            for name in ("kvraft-3", "kvraft-4"):
+                ended = poll(lambda name=name: last_exit(kube, name), f"{name} to exit")
+                assert ended["exitCode"] == REMOVED_STATUS
+                assert "was removed from its cluster" in ended["message"]
+                kube.run(REPLACE_VOLUME.replace("kvraft-1", name))
+            kube.run(add)
+            kube.await_pods(5)
+
+        with writer.undisturbed("shrinking"):
+            kube.run(SHRINK)
+            assert len(kube.status()) == len(kube.pods()) == len(kube.claims()) == 3
+
+    def test_larger_volumes_and_a_lost_volume(self, kube, writer):
+        pods, disk = uids(kube.pods()), kube.status()["kvraft-1"]["disk_id"]
+        with writer.undisturbed("larger volumes"):
+            kube.write_manifest(text=(ROOT / MANIFEST).read_text().replace("4Gi", "8Gi"))
+            kube.run(RECREATE)
+            kube.run(f"kubectl apply -f {MANIFEST}")
+            storage_class = kube.claims()["data-kvraft-0"]["spec"]["storageClassName"]
+            can_expand = kube.get(f"storageclass {storage_class}").get("allowVolumeExpansion")
+            expanded = kube.attempt(EXPAND)
+            assert expanded.returncode == 0 if can_expand else "resize" in expanded.stderr
+            assert uids(kube.await_pods(3)) == pods
+
+        with writer.undisturbed("lost volume"):
+            kube.run(REPLACE_VOLUME)
+            kube.await_pods(3)
+            assert kube.status("kvraft-1")["kvraft-1"]["disk_id"] != disk
+            assert (
+                kube.claims()["data-kvraft-1"]["spec"]["resources"]["requests"]["storage"] == "2Gi"
+            )
+
+
+def last_exit(kube, pod):
+    found = kube.pods().get(pod)
+    return found and container_of(found).get("lastState", {}).get("terminated")
+
+
+def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_path, show):
+    def owners():
+        claims = kube.claims().values()
+        return [it["name"] for each in claims for it in each["metadata"].get("ownerReferences", ())]
+
+    def set_finalizers(names):
+        patch = json.dumps({"metadata": {"finalizers": names}})
+        kube.run(f"kubectl patch pod kvraft-2 --type merge --patch '{patch}'")
+
+    with namespace(0, tmp_path) as kube, diagnosed(kube):
+        kube.write_manifest(OLD_IMAGE, text_of("0.3", MANIFEST))
+        kube.run(START)
+        kube.await_pods(3, started_at)
+        poll(lambda: not kube.attempt("kubectl exec kvraft-0 -- kvraft begin").returncode, "begin")
+        pods, claims = uids(kube.await_pods(3)), uids(kube.claims())
+        writer = Writer(kube, show)
+
+        # A pod that is being scaled down owns its claim, which would be deleted with the pod.
+        with writer.undisturbed("applying over the manifest of 0.3", http=False):
+            set_finalizers(["example.com/test"])
+            try:
+                kube.run(scale(2))
+                poll(lambda: owners() == ["kvraft-2"], "kvraft-2 to own its claim")
+                kube.write_manifest(OLD_IMAGE)
+                kube.run(f"kubectl apply -f {MANIFEST}")
+                poll(lambda: not owners(), "the claims to lose their owners")
+            finally:
+                set_finalizers([])
+            kube.await_pods(2)
+            kube.run(scale(3))
+            assert pods.items() - uids(kube.await_pods(3)).items() == {
+                ("kvraft-2", pods["kvraft-2"])
+            }
+
+        # The pods of the old manifest have no preStop hook, so HTTP requests can fail.
+        with writer.undisturbed("upgrading from 0.3", http=False):
+            kube.write_manifest()
+            kube.run(UPGRADE)
+        assert {node["cluster_name"] for node in kube.status().values()} == {f"kvraft.{kube.name}"}
+        assert (uids(kube.claims()), owners()) == (claims, [])

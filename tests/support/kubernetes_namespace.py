@@ -1,0 +1,183 @@
+"""A namespace on a real Kubernetes, in which tests type the commands of docs/kubernetes.md."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from datetime import datetime
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+MANIFEST = "deploy/kubernetes.yaml"
+MANIFEST_IMAGE = "kvraft:local"
+IMAGE = os.environ.get("KVRAFT_TEST_IMAGE") or MANIFEST_IMAGE
+SELECTOR = "--selector app.kubernetes.io/name=kvraft"
+LIMIT_S = 240.0
+"""Time limit for pods to reach a state, which includes pulling the image and binding volumes."""
+POLL_S = 1.0
+SMALLER = {
+    "requests: {cpu: 500m, memory: 1Gi}": "requests: {cpu: 200m, memory: 128Mi}",
+    "4Gi": "1Gi",
+    "8Gi": "2Gi",
+}
+"""Replacements in the manifest and the commands, so that five pods fit on a small machine."""
+Object = dict[str, Any]
+
+
+def smaller(text: str) -> str:
+    for old, new in SMALLER.items():
+        text = text.replace(old, new)
+    return text
+
+
+def poll(condition: Callable[[], Any], what: str) -> Any:
+    """Return the first true result of `condition`. Polls are rare, because each starts kubectl."""
+    deadline = time.monotonic() + LIMIT_S
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"gave up waiting for {what}"
+        time.sleep(POLL_S)
+    return value
+
+
+def program(name: str) -> list[str]:
+    """Return a container command that runs a module of this directory."""
+    return ["python", "-c", Path(__file__).with_name(f"{name}.py").read_text()]
+
+
+def is_ready(pod: Object) -> bool:
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", ())}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+def container_of(pod: Object) -> Object:
+    """Return the status of a pod's container, which is empty until the pod is scheduled."""
+    return next(iter(pod["status"].get("containerStatuses", ())), {})
+
+
+def started_at(pod: Object) -> float | None:
+    """Return when a pod's container started, or None if it does not run."""
+    running = container_of(pod).get("state", {}).get("running")
+    return running and datetime.fromisoformat(running["startedAt"]).timestamp()
+
+
+def uids(objects: dict[str, Object]) -> dict[str, str]:
+    return {name: each["metadata"]["uid"] for name, each in objects.items()}
+
+
+class Namespace:
+    """Runs commands in `folder`, with a `kubectl` that is bound to one context and namespace."""
+
+    def __init__(self, context: str, name: str, folder: Path) -> None:
+        self.name, self._folder = name, folder
+        kubectl = shutil.which("kubectl")
+        assert kubectl, "KVRAFT_TEST_KUBE_CONTEXT is set, but kubectl is not installed"
+        bound = folder / "kubectl"
+        words = shlex.join([kubectl, "--context", context, "--namespace", name])
+        bound.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+        bound.chmod(0o755)
+        self._environment = {**os.environ, "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
+        shutil.copytree(ROOT / "deploy", folder / "deploy")
+
+    def write_manifest(self, image: str = IMAGE, text: str | None = None) -> None:
+        """Put an image into the manifest, or into the `text` of another manifest."""
+        text = text or (ROOT / MANIFEST).read_text()
+        (self._folder / MANIFEST).write_text(smaller(text).replace(MANIFEST_IMAGE, image))
+
+    def attempt(self, commands: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            ["bash", "-e", "-o", "pipefail", "-c", smaller(commands)],
+            cwd=self._folder,
+            env=self._environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+    def run(self, commands: str, stdin: str = "") -> str:
+        """Run commands that must succeed, and return their standard output."""
+        done = self.attempt(commands, stdin)
+        assert done.returncode == 0, f"{commands}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def get(self, what: str) -> Object:
+        return json.loads(self.run(f"kubectl get {what} -o json"))
+
+    def _by_name(self, kind: str) -> dict[str, Object]:
+        return {each["metadata"]["name"]: each for each in self.get(f"{kind} {SELECTOR}")["items"]}
+
+    def pods(self) -> dict[str, Object]:
+        return self._by_name("pods")
+
+    def claims(self) -> dict[str, Object]:
+        return self._by_name("pvc")
+
+    def await_pods(self, count: int, test: Callable[[Object], Any] = is_ready) -> dict[str, Object]:
+        """Wait until there are `count` pods that all pass the test, and return them."""
+        pods: dict[str, Object] = {}
+
+        def arrived() -> bool:
+            nonlocal pods
+            pods = self.pods()
+            return len(pods) == count and all(map(test, pods.values()))
+
+        poll(arrived, f"{count} pods with {test.__name__}")
+        return pods
+
+    def status(self, pod: str = "kvraft-0") -> dict[str, Object]:
+        """Return what `kvraft status` in a pod shows, by node name."""
+        shown = json.loads(self.run(f"kubectl exec {pod} -- kvraft --timeout 10 status -o json"))
+        return {node["name"]: node for node in shown["nodes"]}
+
+    def pod_serving(self, client: str) -> str | None:
+        """Return the pod that has gRPC connections from the pod `client`, if exactly one has."""
+        address = ip_address(self.get(f"pod {client}")["status"]["podIP"]).packed
+        words = (address[at : at + 4][::-1].hex().upper() for at in range(0, len(address), 4))
+        established = re.compile(rf":{4379:04X} \w*{''.join(words)}:\w+ 01 ")
+        serving = [
+            pod
+            for pod in self.pods()
+            if established.search(self.run(f"kubectl exec {pod} -- sh -c 'cat /proc/net/tcp*'"))
+        ]
+        return serving[0] if len(serving) == 1 else None
+
+    def partition(self, name: str, seconds: float) -> None:
+        """Cut a pod off from the other kvraft pods, and return when the partition has ended."""
+        pods = self.pods()
+        pod = pods.pop(name)
+        others = [each["ip"] for other in pods.values() for each in other["status"]["podIPs"]]
+        added = pod["spec"].setdefault("ephemeralContainers", [])
+        container = f"partition-{len(added)}"
+        root = {"runAsUser": 0, "runAsNonRoot": False, "capabilities": {"add": ["NET_ADMIN"]}}
+        command = [*program("kubernetes_partition"), str(seconds), *others]
+        added.append(
+            {"name": container, "image": IMAGE, "command": command, "securityContext": root}
+        )
+        del pod["metadata"]["resourceVersion"]
+        path = f"/api/v1/namespaces/{self.name}/pods/{name}/ephemeralcontainers"
+        self.run(f"kubectl replace --raw {path} -f -", json.dumps(pod))
+        readiness = set()
+
+        def ended() -> Object | None:
+            now = self.get(f"pod {name}")
+            readiness.add(is_ready(now))
+            statuses = now["status"].get("ephemeralContainerStatuses", ())
+            return {it["name"]: it["state"].get("terminated") for it in statuses}.get(container)
+
+        exit_code = poll(ended, "the end of the partition")["exitCode"]
+        assert exit_code == 0, self.run(f"kubectl logs {name} -c {container}")
+        assert False in readiness, f"{name} stayed ready during the partition"
+
+    def diagnosis(self) -> str:
+        """Return the state and the latest log lines of all pods, for a failed test."""
+        done = self.attempt(
+            "kubectl get pods,pvc -o wide\n"
+            f"kubectl logs {SELECTOR} --prefix --tail 60 --ignore-errors"
+        )
+        return done.stdout + done.stderr

@@ -1,0 +1,126 @@
+"""Static checks of the Kubernetes manifest; `make containers` runs it on a real cluster."""
+
+import copy
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+from kubernetes_validate.utils import ValidationError, latest_version, validate
+from released import text_of
+
+from kvraft.config import load, misspelt
+
+ROOT = Path(__file__).resolve().parents[1]
+MANIFEST = "deploy/kubernetes.yaml"
+OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))
+PEERS, CLIENTS, BUDGET, SET = OBJECTS
+POD = SET["spec"]["template"]["spec"]
+(CONTAINER,) = POD["containers"]
+(OLDEST,) = re.findall(r"Kubernetes ([\d.]+) or newer", (ROOT / "docs/kubernetes.md").read_text())
+PORTS = [each["containerPort"] for each in CONTAINER["ports"]]
+
+
+@pytest.mark.parametrize("version", [OLDEST, latest_version()])
+def test_the_manifest_fits_the_schemas(version):
+    for each in OBJECTS:
+        assert version.startswith(validate(each, version, strict=True))
+
+
+def test_the_schemas_refuse_a_misspelt_field():
+    wrong = copy.deepcopy(SET)
+    (container,) = wrong["spec"]["template"]["spec"]["containers"]
+    container["readynessProbe"] = container.pop("readinessProbe")
+
+    with pytest.raises(ValidationError, match="readynessProbe"):
+        validate(wrong, OLDEST, strict=True)
+
+
+def test_the_objects_fit_each_other_and_the_image():
+    """Schemas do not tell that."""
+    spec, user = SET["spec"], POD["securityContext"]
+    selectors = [each["spec"]["selector"] for each in (PEERS, CLIENTS)]
+    selectors += [each["spec"]["selector"]["matchLabels"] for each in (BUDGET, SET)]
+    image = (ROOT / "Dockerfile").read_text()
+
+    assert selectors == 4 * [spec["template"]["metadata"]["labels"]]
+    assert spec["serviceName"] == PEERS["metadata"]["name"]
+    assert {port["port"] for each in (PEERS, CLIENTS) for port in each["spec"]["ports"]} == {*PORTS}
+    assert f"USER {user['runAsUser']}:{user['fsGroup']}\n" in image
+    assert f"VOLUME {CONTAINER['volumeMounts'][0]['mountPath']}\n" in image
+
+
+def test_pods_find_each_other_before_they_are_ready():
+    assert SET["spec"]["podManagementPolicy"] == "Parallel"
+    assert PEERS["spec"]["publishNotReadyAddresses"]
+    assert "publishNotReadyAddresses" not in CLIENTS["spec"]
+
+
+def test_kubernetes_deletes_no_volume_and_stops_no_member_by_itself():
+    spec = SET["spec"]
+
+    assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
+    assert spec["updateStrategy"]["type"] == "OnDelete"
+    assert "replicas" not in spec
+
+
+def test_the_immutable_fields_are_those_of_the_first_released_manifest():
+    *_, released = yaml.safe_load_all(text_of("0.3", MANIFEST))
+
+    for field in ("serviceName", "podManagementPolicy", "selector", "volumeClaimTemplates"):
+        assert SET["spec"][field] == released["spec"][field]
+
+
+def expanded(text: str, variables: dict[str, str]) -> str:
+    """Replace `$(NAME)` as Kubernetes does, by a variable that stands earlier."""
+    return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
+
+
+def variables_of(pod: str, namespace: str = "shop") -> dict[str, str]:
+    fields = {"metadata.name": pod, "metadata.namespace": namespace}
+    found: dict[str, str] = {}
+    for each in CONTAINER["env"]:
+        field = each.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
+        found[each["name"]] = fields[field] if field else expanded(each["value"], found)
+    return found
+
+
+def arguments_of(pod: str, folder: Path) -> list[str]:
+    """Run the container's command, and return what it gives to `kvraft serve`."""
+    program = folder / "kvraft"
+    program.write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    program.chmod(0o755)
+    variables = variables_of(pod)
+    words = [expanded(word, variables) for word in CONTAINER["command"]]
+    variables["PATH"] = f"{folder}{os.pathsep}{os.environ['PATH']}"
+    run = subprocess.run(words, env=variables, check=True, capture_output=True, text=True)
+    command, *arguments = run.stdout.splitlines()
+    assert command == "serve"
+    return arguments
+
+
+@pytest.mark.parametrize(("ordinal", "option"), [(0, "--peers"), (2, "--peers"), (3, "--join")])
+def test_a_pod_has_settings_that_a_node_accepts(ordinal, option, tmp_path):
+    pod = f"kvraft-{ordinal}"
+    arguments, variables = arguments_of(pod, tmp_path), variables_of(pod)
+    config = load(arguments, variables)
+
+    assert arguments[0].startswith(option)
+    assert (config.name, config.cluster, config.rejoin) == (pod, "kvraft.shop", True)
+    assert config.advertise == f"{pod}.kvraft-peers.shop.svc:4379"
+    assert [config.listen.port, config.peer_listen.port, config.http_listen.port] == PORTS
+    assert config.data_dir.parent == Path(CONTAINER["volumeMounts"][0]["mountPath"])
+    for service in ("kvraft", f"{pod}.kvraft-peers"):
+        suffixes = ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
+        assert {service + suffix for suffix in suffixes} <= config.http_hosts
+    assert [*misspelt(variables)] == []
+
+
+def test_the_longest_namespace_gives_valid_settings(tmp_path):
+    variables = variables_of("kvraft-0", "n" * 63)
+    config = load(arguments_of("kvraft-0", tmp_path), variables)
+
+    assert config.cluster.startswith("kvraft.nnn")
+    assert config.advertise in variables["KVRAFT_ENDPOINTS"].split(", ")
