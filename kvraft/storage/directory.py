@@ -15,7 +15,7 @@ from kvraft.storage.errors import (
     StorageError,
     WrongDirectory,
 )
-from kvraft.storage.location import LOCATION, Location
+from kvraft.storage.location import Location
 from kvraft.storage.node_metadata import (
     METADATA_FILES,
     MetadataFiles,
@@ -41,7 +41,7 @@ _LOCK = "LOCK"
 _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
-_DATA = (_IDENTITY, _CLUSTER, LOCATION, *METADATA_FILES, _WAL, _SNAPSHOTS)
+_DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
 """The files to quarantine when the data is damaged. The identity file is moved first, so that no
 kvraft version can start on a partly moved directory.
 """
@@ -73,9 +73,11 @@ class DataDirectory:
         """The node metadata, commit index and term history files."""
         self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
         self.wal_path = f"{path}/{_WAL}"
-        self._location = Location(disk, path, self.wal_path)
-        self.small_files = (self._identity, self._cluster, self._location.file, *self.facts.files)
         self.snapshot_path = f"{path}/{_SNAPSHOTS}"
+        # Release 0.3 quarantines this folder as a whole. It would leave an unknown file in `path`
+        # behind, and then refuse to start on the directory.
+        self._location = Location(disk, self.snapshot_path, self.wal_path)
+        self.small_files = (self._identity, self._cluster, self._location.file, *self.facts.files)
         self.ballast_path = f"{path}/{_BALLAST}"
 
     @classmethod
@@ -114,7 +116,7 @@ class DataDirectory:
             self._cluster.replace(name.encode())
 
     def detect_copy(self) -> None:
-        """Record a move if this directory is a copy. Call this after the log has been opened."""
+        """Record a move if this directory is a copy. Open the log and the snapshots first."""
         identity = self.identity
         if (identity.cluster_id or identity.rejoining) and self._location.has_changed():
             # A node that has not joined yet needs no confirmation, because it cannot vote anyway.

@@ -10,7 +10,7 @@ from typing import Final
 from kvraft.storage.disk import Disk, FileId
 from kvraft.storage.small_file import SmallFile
 
-LOCATION: Final = "location"
+_LOCATION: Final = "location"
 _LOCATION_KIND: Final = 0x4C
 
 
@@ -20,7 +20,7 @@ class Location:
     def __init__(self, disk: Disk, directory: str, anchor: str) -> None:
         self._disk = disk
         self._anchor = anchor
-        self.file = SmallFile(disk, directory, LOCATION, _LOCATION_KIND)
+        self.file = SmallFile(disk, directory, _LOCATION, _LOCATION_KIND)
 
     def has_changed(self) -> bool:
         """Return whether the file ID differs from the stored one; False if none is stored yet."""

@@ -410,7 +410,7 @@ def test_old_copies_on_two_nodes_do_not_truncate_the_third_log(machines):
     for machine in machines.of("n1 n2"):
         shutil.rmtree(machine.data)
         machine.data.with_suffix(".old").rename(machine.data)
-        (machine.data / "location").unlink()  # like a block-level copy, which a node cannot detect
+        (machine.data / "snapshots/location").unlink()  # like an undetectable block-level copy
         machine.start(everyone)
     machines.serve("n1 n2")
     put(machines["n1"], "other")

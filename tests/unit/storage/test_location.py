@@ -24,6 +24,7 @@ def start(path, disk=None):
     disk = disk or OsDisk()
     with closing(DataDirectory.open(disk, str(path), "n1", rejoin=False, new_disk_id=5)) as opened:
         disk.makedirs(opened.wal_path)
+        disk.makedirs(opened.snapshot_path)
         opened.save_identity(replace(opened.identity, cluster_id=7))
         opened.detect_copy()
         return opened.facts.metadata.move
@@ -48,7 +49,7 @@ def test_a_renamed_directory_with_new_permissions_is_no_copy(tmp_path):
 
 def test_a_directory_of_an_earlier_release_is_adopted_where_it_is(tmp_path):
     start(tmp_path / "source")
-    (tmp_path / "source" / "location").unlink()
+    (tmp_path / "source/snapshots/location").unlink()
     old = shutil.copytree(tmp_path / "source", tmp_path / "old")
 
     assert start(old) == Move.NONE
