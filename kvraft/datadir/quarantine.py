@@ -100,6 +100,8 @@ def is_learner(name: str, heard: Mapping[str, Hello]) -> bool:
 def _no_voter(hello: Hello | None) -> str | None:
     if hello is None:
         return "does not respond"
+    if hello.is_copy:
+        return "runs on a copy of its data directory, which may lack acknowledged writes"
     is_listed = not hello.members or hello.is_disk(hello.members.get(hello.name))
     counts = hello.cluster_id and is_listed and not hello.rejoining
     return None if counts else "is not a voter with valid data"

@@ -362,3 +362,18 @@ def test_a_copy_that_has_gone_on_by_itself_is_refused():
 
     with pytest.raises(StorageError, match="has diverged"):
         salvage(disk, [f"one/{DATA}", f"other/{DATA}"])
+
+
+def test_data_is_not_set_aside_while_another_member_waits_on_a_copy(world):
+    """The copy is older than its source, so only the damaged log may have the newest writes."""
+    outdated = world["B"].disk.copy_files()
+    write(world, 5)
+    world.crash("B", "C")
+    world["B"].insert(outdated)
+    world.restart("B")
+    rot(world, "C", WAL)
+
+    assert not world["C"].start()
+
+    assert "B runs on a copy" in world["C"].refusal
+    assert not world["C"].disk.exists(f"{DATA}/damaged-1")
