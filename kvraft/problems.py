@@ -194,8 +194,9 @@ class Code(Enum):
     MOVE_UNCONFIRMED = (
         "{node} runs on a copy of its data directory, and does not vote until a quorum of the "
         "other voters has recorded the move",
-        "start the other members. If they cannot form a quorum without {node}, delete the "
-        "directory that was copied, and run `kvraft member confirm-move {node}`",
+        "start the other members. If they cannot form a quorum without {node}, read `kvraft member "
+        "confirm-move --help`: a confirmation is safe only if the source directory has not run "
+        "since it was copied, and never runs again",
     )
     """A node has started on a copied data directory, and its new disk ID is not registered yet."""
     DATA_IN_MINORITY = (

@@ -24,9 +24,10 @@ def confirm_move(
     A node that starts on a copied directory waits until a quorum of the other voters has recorded
     the move. Use this command if they have no quorum, for example because all nodes have moved.
 
-    First delete the source directories, or make sure that they never run in this cluster's network
-    again. Otherwise they can form a second majority, and acknowledged writes are lost. Each moved
-    node must be among the endpoints. The command can be repeated.
+    Each copy must have been made after its source stopped for the last time, because an older copy
+    lacks acknowledged writes. Also make sure that the sources never run in this cluster's network
+    again, for example by disabling their services. Otherwise they can form a second majority. Each
+    moved node must be among the endpoints. The command can be repeated.
     """
     with settings.client() as kv:
         statuses = kv.status()
@@ -47,6 +48,6 @@ def _endpoint_of(name: str, statuses: Sequence[NodeStatus]) -> str:
     if len(found) > 1:
         raise InvalidRequest(
             f"cannot confirm the move of {name}: {' and '.join(found)} both respond under that "
-            "name; stop the node on the old machine, and delete its data directory"
+            "name; stop the node on the old machine, and disable its service"
         )
     return found[0]

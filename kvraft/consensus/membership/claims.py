@@ -83,7 +83,8 @@ class Claims:
         return (
             f"{mine.name} is a member of cluster {other.cluster_id:016x} according to "
             f"{', '.join(names)}, but its data directory holds a second store, "
-            f"{mine.cluster_id:016x}, which was bootstrapped or restored separately. To rejoin the "
-            f"first cluster, start {mine.name} on an empty directory with --join "
+            f"{mine.cluster_id:016x}, which was bootstrapped or restored separately. To keep this "
+            "store, stop the members of the first cluster. To give it up and rejoin the first "
+            f"cluster, start {mine.name} on an empty directory with --join "
             f"{other.address or 'HOST:PORT'} and without --single"
         )

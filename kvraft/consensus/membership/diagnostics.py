@@ -15,8 +15,7 @@ from kvraft.storage.node_metadata import Move
 
 REMOVED_ADVICE: Final = (
     "was removed from its cluster, and can no longer run on this data directory; to add it again, "
-    "start "
-    "it on an empty directory with --join, and run `kvraft member add`"
+    "start it on an empty directory with --join, and run `kvraft member add`"
 )
 STOPPED_ADVICE: Final = (
     "the node stays stopped until you have decided which data to keep: see `kvraft resume --help`"

@@ -3,7 +3,7 @@
 A node that starts on a copy of its data directory neither votes nor acknowledges entries until the
 other voters have committed its new ID. Every quorum that the source directory could join then
 contains a voter that rejects the source. If the other voters have no quorum, an operator must
-confirm that the source directory no longer exists.
+confirm that the copy is current, and that the source directory will never run again.
 
 A node whose address has changed also registers a new ID, because it may run on a block-level clone,
 which it cannot tell from the original. That node keeps voting, so that it restarts unattended.
