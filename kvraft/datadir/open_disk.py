@@ -246,7 +246,8 @@ def check_members(
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
         raise WrongDirectory(
-            f"cannot use --single: the node in {directory.path} was rejoining a larger cluster"
+            f"cannot use --single: the node in {directory.path} was rejoining a larger cluster",
+            "start the node with --join and the peer address of a member",
         )
     if not members or set(members) == set(peers):
         return

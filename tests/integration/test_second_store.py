@@ -55,11 +55,23 @@ def kvraft(*words):
 
 
 @pytest.mark.usefixtures("backup")
-@pytest.mark.parametrize("rejoin", ["true", "false"])
-def test_the_first_node_waits_after_a_disk_loss_and_then_joins_as_advised(machines, rejoin):
+def test_the_first_node_rejoins_by_itself_after_a_disk_loss(machines):
     n1, n2, _ = machines.values()
     wipe(n1)
-    n1.serve("--single", "--rejoin", rejoin)
+    n1.serve("--single", "--rejoin")
+    n1.says("rejoined:")
+
+    n1.kill()
+    n2.kill()
+    n1.serve("--single", "--rejoin")
+    assert value(n1) == b"new"
+
+
+@pytest.mark.usefixtures("backup")
+def test_without_rejoin_the_first_node_waits_and_then_joins_as_advised(machines):
+    n1, n2, _ = machines.values()
+    wipe(n1)
+    n1.serve("--single", "--rejoin", "false")
     n1.says("remove any --single", "--join")
     with n1.client() as kv, pytest.raises(InvalidRequest, match="has the data of cluster"):
         kv.begin_cluster()

@@ -22,7 +22,7 @@ class Claims:
         """`is_unattended` says whether the node bootstraps an empty store without an operator."""
         self._shared = shared
         self._is_unattended = is_unattended
-        self._claims: dict[str, _Claim] = {}
+        self._claims: dict[tuple[int, str], _Claim] = {}  # by cluster ID and node name
         self._listened_s = 0.0
         self._polled_at: float | None = None
         self.newest: Hello | None = None
@@ -30,11 +30,17 @@ class Claims:
 
     def add(self, hello: Hello) -> None:
         self.newest = hello
-        self._claims = {**self._recent(), hello.name: _Claim(hello, self._shared.runtime.now())}
+        claim = _Claim(hello, self._shared.runtime.now())
+        self._claims = {**self._recent(), (hello.cluster_id, hello.name): claim}
 
-    def _recent(self) -> dict[str, _Claim]:
+    def _recent(self) -> dict[tuple[int, str], _Claim]:
         since = self._shared.runtime.now() - self._shared.timing.claim_ms / 1000
-        return {name: claim for name, claim in self._claims.items() if claim.heard_at >= since}
+        return {key: claim for key, claim in self._claims.items() if claim.heard_at >= since}
+
+    @property
+    def callers(self) -> list[Hello]:
+        """The handshakes of the nodes that are still dialling this node."""
+        return [claim.hello for claim in self._recent().values()]
 
     @property
     def current(self) -> Hello | None:
@@ -72,8 +78,7 @@ class Claims:
             return None
         if mine.cluster_id in (0, other.cluster_id) or not self._shared.switches.yield_to_cluster:
             return None
-        heard = [claim.hello for claim in self._recent().values()]
-        names = sorted(each.name for each in heard if each.cluster_id == other.cluster_id)
+        names = sorted(each.name for each in self.callers if each.cluster_id == other.cluster_id)
         voters = other.members.keys() - other.learners
         has_quorum = 2 * len(voters.intersection(names)) > len(voters)
         is_inside = mine.members.keys() <= other.members.keys()

@@ -30,7 +30,7 @@ class Handshake:
     ) -> None:
         identity = membership.local.identity
         self.book = AddressBook(shared.name, identity.addresses, identity.metadata.given)
-        self.search = JoinSearch(shared, self.book)
+        self.search = JoinSearch(shared, self.book, membership.claims)
         self.precedence = Precedence(shared, membership)
         self._shared = shared
         self._links = links
@@ -72,7 +72,6 @@ class Handshake:
         if Effect.RECORD_HELLO in effects:
             self._links[name].seen = hello
         if Effect.RECORD_STRANGER in effects:
-            self.search.on_stranger(hello)
             self._membership.on_stranger(hello)
         if Effect.DIAL_JOIN in effects:
             self._shared.runtime.dial_now(ANY_MEMBER)

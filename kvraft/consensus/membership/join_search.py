@@ -1,4 +1,4 @@
-"""Finds a member of the cluster for a node that has `--join` and no connection to any peer.
+"""Finds a member of the cluster for a joining node that has no connection to any peer.
 
 The node dials one address at a time, in this order: the `--join` addresses, the addresses in
 `--peers` and in its log, and the addresses of members that have dialled it.
@@ -9,8 +9,9 @@ addresses only if no member answers at the earlier ones, because they may lead t
 
 from typing import Final
 
-from kvraft.consensus.interface import ANY_MEMBER, Hello
+from kvraft.consensus.interface import ANY_MEMBER
 from kvraft.consensus.membership.addresses import AddressBook
+from kvraft.consensus.membership.claims import Claims
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
@@ -18,22 +19,19 @@ FALLBACK_S: Final = 3.0
 """Time for which a node dials only its `--join` addresses. Members redial a refused connection at
 least once in this time, so the node also learns whether more than one cluster is dialling it.
 """
-_CALLER_S: Final = 10.0
-"""Time for which the address of a member that has dialled this node remains a candidate."""
 
 
 class JoinSearch:
     """Chooses the address that is dialled under the placeholder name `ANY_MEMBER`."""
 
-    def __init__(self, shared: Shared, book: AddressBook) -> None:
+    def __init__(self, shared: Shared, book: AddressBook, claims: Claims) -> None:
         self._runtime = shared.runtime
         self._book = book
+        self._claims = claims
         self.address = ""
         """The address that is being dialled; empty while the node is not searching."""
         self._tried: set[str] = set()  # the addresses that were dialled in the current round
         self._refusing: dict[str, Problem] = {}  # why a member refused the last dial of an address
-        self._callers: dict[str, tuple[int, float]] = {}
-        """Maps the address of each member that dialled this node to its cluster ID and the time."""
         self._fallback_at: float | None = None
 
     @property
@@ -48,9 +46,13 @@ class JoinSearch:
         candidates = self._candidates(may_fall_back=self._runtime.now() >= self._fallback_at)
         if self._tried.issuperset(candidates):
             self._tried.clear()
-        self.address = next(each for each in candidates if each not in self._tried)
-        self._tried.add(self.address)
-        self._runtime.dial_at(ANY_MEMBER, self.address)
+        address = next((each for each in candidates if each not in self._tried), "")
+        if address:
+            self._tried.add(address)
+            self._runtime.dial_at(ANY_MEMBER, address)
+        elif self.address:
+            self._runtime.forget(ANY_MEMBER)
+        self.address = address
 
     def on_dial_failed(self, address: str, refusal: Problem | None) -> None:
         if address == self.address:
@@ -60,12 +62,6 @@ class JoinSearch:
                 if address in self._book.settings.joins:
                     self._fallback_at = None  # wait again if that member stops answering
             self.dial_next()
-
-    def on_stranger(self, hello: Hello) -> None:
-        """Remember a node whose cluster lists this node as a member."""
-        if hello.address:
-            self._forget_old_callers()
-            self._callers[hello.address] = hello.cluster_id, self._runtime.now()
 
     def reset(self) -> None:
         """Start the next search at the `--join` addresses, because a peer is connected now."""
@@ -78,15 +74,10 @@ class JoinSearch:
         if not may_fall_back or self._refusing.keys() & joins:
             return joins
         known = [*joins, *self._book.known()]
-        self._forget_old_callers()
-        clusters = {cluster_id for cluster_id, _ in self._callers.values()}
-        if self._refusing.keys() & known or len(clusters) > 1:
+        callers = self._claims.callers
+        if self._refusing.keys() & known or len({each.cluster_id for each in callers}) > 1:
             return known
-        return [*known, *self._callers]
-
-    def _forget_old_callers(self) -> None:
-        since = self._runtime.now() - _CALLER_S
-        self._callers = {at: call for at, call in self._callers.items() if call[1] > since}
+        return [*known, *(each.address for each in callers if each.address)]
 
 
 def _is_from_member(refusal: Problem) -> bool:

@@ -53,8 +53,8 @@ class Membership:
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
-        self._claims = Claims(shared, is_unattended=identity.bootstrap_size > 0)
-        self.bootstrap_check = BootstrapCheck(shared, links, self._claims)
+        self.claims = Claims(shared, is_unattended=identity.bootstrap_size > 0)
+        self.bootstrap_check = BootstrapCheck(shared, links, self.claims)
         self.diagnostics = Diagnostics(
             shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
@@ -278,8 +278,8 @@ class Membership:
 
     def on_stranger(self, hello: Hello) -> None:
         """Handle the handshake of another cluster's node that lists this node as a member."""
-        self._claims.add(hello)
-        if reason := self._claims.second_store(self.hello()):
+        self.claims.add(hello)
+        if reason := self.claims.second_store(self.hello()):
             self._contradicted(reason)
 
     def _contradicted(self, reason: str) -> None:
@@ -322,7 +322,7 @@ class Membership:
         shared = self._shared
         if self._ends_at and now > self._ends_at:
             shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
-        self._claims.listen(now)
+        self.claims.listen(now)
         if self.facts.is_uninitialized and (initial := self.bootstrap_check.members(self.hello())):
             self._record_initial(initial)
         is_due = now - self._asked_at > shared.timing.election_min_ms / 1000

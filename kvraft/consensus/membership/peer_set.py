@@ -187,7 +187,8 @@ class PeerSet:
                 self._forget(peer)
         self._unlisted = unlisted & self._dialled.keys()
         self._dial_the_rest()
-        if self._settings.join:
+        # The settings of a grown cluster's first node name no member, but the members dial it.
+        if self._settings.join or (self._local.identity.rejoining and not self._settings.peers):
             self._join(now)
         if self._configurations.is_recorded:
             self._announce_moves()

@@ -3,7 +3,7 @@
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership import join_search
 from kvraft.consensus.membership.addresses import AddressBook
-from kvraft.consensus.membership.join_search import JoinSearch
+from kvraft.consensus.membership.claims import Claims
 from kvraft.consensus.membership.precedence import Precedence
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
@@ -63,10 +63,10 @@ def fallback_despite_a_live_member() -> Patch:
 @mutant("two_clusters_dial_a_node_whose_join_address_is_dead", "captured")
 def fallback_on_any_cluster() -> Patch:
     """Bug: an empty node picks one of two clusters that both list it as a member."""
-    on_stranger = JoinSearch.on_stranger
+    add = Claims.add
 
-    def only_the_first(self: JoinSearch, hello: Hello) -> None:
-        if not self._callers:
-            on_stranger(self, hello)
+    def only_the_first(self: Claims, hello: Hello) -> None:
+        if all(each.cluster_id == hello.cluster_id for each in self.callers):
+            add(self, hello)
 
-    return replaced(JoinSearch, "on_stranger", only_the_first)
+    return replaced(Claims, "add", only_the_first)

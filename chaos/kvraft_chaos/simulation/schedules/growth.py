@@ -7,6 +7,7 @@ from kvraft.problems import Code
 from kvraft_chaos.simulation.members import Cluster
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.schedules.members import serves
 from kvraft_chaos.simulation.world import World
 
 HEEDING = Settings(replica=True, heeds_rejoin=True)
@@ -84,6 +85,21 @@ def the_first_node_of_a_grown_cluster_loses_its_disk(world: World) -> Findings:
     world.restart("A")
     world.until(lambda: not world["A"].disk_lost)
     return findings(no_advice=not is_advised)
+
+
+@schedule(settings=HEEDING)
+def the_first_node_rejoins_the_members_that_dial_it(world: World) -> Findings:
+    """With `--rejoin`, the node needs no new settings after a disk loss, or at the next restart."""
+    _grown(world, "A", "BC")
+    world.wipe("A")
+    world["A"].rejoin = True
+    world.restart("A")
+    world.run(2 * SETTLE_S)
+    if world["A"].disk_lost:
+        return findings(never_joins=True)
+    world.crash("A", "B")
+    world.restart("A")
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=5, settings=HEEDING, guards={"listen_first": "second-store"})
