@@ -121,7 +121,7 @@ class Handshake:
             previous=link.hello,
             holder=holder,
             displaces_holder=holder is not None and precedence.displaces(hello, holder),
-            holder_prevails=holder is not None and precedence.prevails(holder, hello),
+            needs_rotation=holder is not None and precedence.needs_rotation(holder, hello),
             is_displaced=(
                 caller is not None
                 and caller.boot_id != hello.boot_id
@@ -154,7 +154,7 @@ class Handshake:
             return
         link.asked_at, link.answered_at = None, self._shared.runtime.now()
         holder, disk_id = link.holder, self._membership.disks.stored.disks.get(peer)
-        is_decided = holder and (holder.is_copy or self.precedence.prevails(holder, link.rival))
+        is_decided = holder and not self.precedence.needs_rotation(holder, link.rival)
         if link.rival.is_disk(disk_id) and not is_decided:
             self._rotation.start()
 

@@ -69,7 +69,7 @@ class View:
     previous: Hello | None  # the handshake received on our last outbound connection to this peer
     holder: Hello | None  # handshake of another process that is connected under the same name
     displaces_holder: bool  # whether the member table gives the name to the peer, not to `holder`
-    holder_prevails: bool  # whether the member table gives the name to `holder`
+    needs_rotation: bool  # whether only a disk ID rotation can settle the conflict with `holder`
     is_displaced: bool  # whether the table favours another process that we have yet to dial back
     holder_ignores_pings: bool  # whether the already connected peer's release lacks ping support
     challenge: Challenge
@@ -242,11 +242,11 @@ def _check_holder(view: View, hello: Hello) -> Decision:
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
     # A quorum may need the source of a connected copy that cannot vote yet. The source is therefore
-    # neither suspended as a duplicate nor locked out by a rotation; the move ends the conflict.
+    # not suspended as a duplicate; the move ends the conflict.
     is_duplicate = hello.disk_id == view.holder.disk_id and not view.holder.is_copy
     code = Code.DUPLICATE_PROCESS if is_duplicate else Code.WRONG_ADDRESS
-    is_copy = challenge is Challenge.ANSWERED and hello.is_disk(view.disks.get(hello.name))
-    must_rotate = is_copy and not (view.holder_prevails or view.holder.is_copy)
+    shares_disk_id = challenge is Challenge.ANSWERED and hello.is_disk(view.disks.get(hello.name))
+    must_rotate = shares_disk_id and view.needs_rotation
     effects = Effect.ROTATE_IDS if must_rotate and view.may_rotate else NO_EFFECT
     return Decision(code.of(node=hello.name, peer=view.own.name), effects)
 

@@ -43,6 +43,14 @@ class Precedence:
         is_leaderless = self._shared.runtime.now() - self.led_at > limit_s
         return self.prevails(one, other) and (is_leaderless or not self._is_recorded(other))
 
+    def needs_rotation(self, holder: Hello, rival: Hello) -> bool:
+        """Return whether only new disk IDs can lock out a rival that has the member's disk ID.
+
+        A copy that runs beside its source would take the member's place at the source's next
+        restart. The source of a connected copy is not locked out, because a quorum may need it.
+        """
+        return not holder.is_copy and (rival.is_copy or not self.prevails(holder, rival))
+
     def _is_recorded(self, hello: Hello) -> bool:
         disks = self._membership.disks
         return hello.is_disk(disks.newest_id(disks.current.get(hello.name, 0)))

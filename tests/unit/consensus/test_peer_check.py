@@ -40,7 +40,7 @@ VIEW = View(
     previous=None,
     holder=None,
     displaces_holder=False,
-    holder_prevails=False,
+    needs_rotation=True,
     is_displaced=False,
     holder_ignores_pings=False,
     challenge=Challenge.NONE,
@@ -179,7 +179,7 @@ RECORDED = {
     "rival, other disk": (ANSWERED | MAY_ROTATE, OTHER_DISK, Code.WRONG_ADDRESS),
     "rival displaces the holder": (HELD | {"displaces_holder": True}, RIVAL, None),
     "rival is superseded": (
-        ANSWERED | MAY_ROTATE | {"holder_prevails": True},
+        ANSWERED | MAY_ROTATE | {"needs_rotation": False},
         RIVAL,
         Code.DUPLICATE_PROCESS,
     ),

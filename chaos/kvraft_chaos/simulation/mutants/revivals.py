@@ -8,6 +8,7 @@ from kvraft.consensus.interface import Hello
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership import moves
 from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.precedence import Precedence
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.node_metadata import Move, NodeMetadata
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
@@ -20,7 +21,13 @@ def waiting_copy_keeps_the_name() -> Patch:
     return replaced(Membership, "hello", lambda self: replace(hello(self), is_copy=False))
 
 
-@mutant("a_copy_starts_before_its_source_stops", "never-joins")
+@mutant("a_stray_copy_waits_for_a_restart_of_its_source", "place-taken")
+def stray_copy_not_locked_out() -> Patch:
+    """Bug: a copy that runs beside its source starts no disk ID rotation."""
+    return replaced(Precedence, "needs_rotation", lambda *_: False)
+
+
+@mutant("a_node_moves_to_an_outdated_copy", "does-not-serve")
 def copy_inherits_acknowledgements() -> Patch:
     """Bug: the leader expects a copy to have every entry that its source has acknowledged."""
     greet = RaftEngine._greet  # noqa: SLF001 - the bug is injected here

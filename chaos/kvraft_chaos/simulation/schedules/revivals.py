@@ -21,39 +21,30 @@ def _copy(cluster: Cluster, name: str) -> SimulatedNode:
 
 @schedule(settings=REAL)
 def the_source_of_a_waiting_copy_completes_the_quorum(world: World) -> Findings:
-    """A copy that cannot vote must not keep its source out. The move finishes afterwards."""
+    """A copy that cannot vote must not keep its source out."""
     cluster = bootstrapped(world, "ABC")
     world.crash("B")
     old = _copy(cluster, "C")
     world.run(0.3)
     old.start()
     stalls = not serves(world)
-    old.crash()
-    world.restart("B")
-    world.run(2 * SETTLE_S)
-    return findings(does_not_serve=stalls, never_joins=world["C"].disk_lost, lost=world.lost())
+    world.crash("C")
+    return findings(does_not_serve=stalls, lost=world.lost())
 
 
 @schedule(settings=REAL)
-def a_copy_starts_before_its_source_stops(world: World) -> Findings:
-    """The copy lacks entries that its source has acknowledged. It is suspended as a duplicate, so
-    it ignores the leader's first probe, and gets its new disk ID before the second probe.
-    """
+def a_stray_copy_waits_for_a_restart_of_its_source(world: World) -> Findings:
+    """A copy that has run beside its source must never take the member's place."""
     cluster = bootstrapped(world, "ABC")
     old = _copy(cluster, "C")
     world.crash("C")
     old.start()
     world.run(0.3)
-    serves(world)
     world.restart("C")
-    world.until(lambda: world["C"].refused_by("B"))
-    world.cut("B", "C")
+    world.run(SETTLE_S)
     old.crash()
-    world.until(lambda: world.network.is_up("A", "C") and not world["C"].refused_by("A"))
-    world.run(0.1)
-    world.heal()
     world.run(2 * SETTLE_S)
-    return findings(never_joins=world["C"].disk_lost)
+    return findings(place_taken=cluster.old_machine_of("C") is not old)
 
 
 @schedule(settings=REAL)
