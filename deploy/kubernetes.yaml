@@ -88,10 +88,20 @@ spec:
               fi
               # The first three pods are the initial members. Additional pods join the existing cluster.
               if ((${KVRAFT_NAME##*-} < 3)); then
-                exec kvraft serve --peers \
+                set -- --peers \
                   kvraft-0=kvraft-0.kvraft-peers:4380,kvraft-1=kvraft-1.kvraft-peers:4380,kvraft-2=kvraft-2.kvraft-peers:4380
+              else
+                set -- --join=kvraft-{2,1,0}.kvraft-peers:4380 --peer-advertise "$KVRAFT_NAME.kvraft-peers:4380"
               fi
-              exec kvraft serve --join=kvraft-{2,1,0}.kvraft-peers:4380 --peer-advertise "$KVRAFT_NAME.kvraft-peers:4380"
+              trap 'kill $!; wait $!; exit $?' TERM
+              kvraft serve "$@" &
+              wait $!
+              status=$?
+              # A removed member (status 4) can be added again only with an empty directory, so move its data aside.
+              if ((status == 4)); then
+                mv -v "$KVRAFT_DATA_DIR" "$KVRAFT_DATA_DIR-removed-$EPOCHSECONDS" >&2
+              fi
+              exit $status
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}

@@ -12,6 +12,7 @@ from kubernetes_validate.utils import ValidationError, latest_version, validate
 from released import text_of
 
 from kvraft.config import load, misspelt
+from kvraft.node.server import REMOVED_STATUS
 
 ROOT = Path(__file__).resolve().parents[1]
 MANIFEST = "deploy/kubernetes.yaml"
@@ -87,18 +88,42 @@ def variables_of(pod: str, namespace: str = "shop") -> dict[str, str]:
     return found
 
 
-def arguments_of(pod: str, folder: Path) -> list[str]:
-    """Run the container's command, and return what it gives to `kvraft serve`."""
+def start(pod: str, folder: Path, script: str) -> subprocess.Popen[str]:
+    """Start the container's command in `folder`, with a shell script in place of `kvraft`."""
     program = folder / "kvraft"
-    program.write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
     variables = variables_of(pod)
     words = [expanded(word, variables) for word in CONTAINER["command"]]
     variables["PATH"] = f"{folder}{os.pathsep}{os.environ['PATH']}"
-    run = subprocess.run(words, env=variables, check=True, capture_output=True, text=True)
-    command, *arguments = run.stdout.splitlines()
+    variables["KVRAFT_DATA_DIR"] = str(folder / "data")
+    return subprocess.Popen(words, env=variables, stdout=subprocess.PIPE, text=True)
+
+
+def arguments_of(pod: str, folder: Path) -> list[str]:
+    """Run the container's command, and return what it gives to `kvraft serve`."""
+    output, _ = start(pod, folder, 'printf "%s\\n" "$@"').communicate()
+    command, *arguments = output.splitlines()
     assert command == "serve"
     return arguments
+
+
+@pytest.mark.parametrize("status", [0, 1, REMOVED_STATUS])
+def test_only_a_removed_member_moves_its_data_aside(status, tmp_path):
+    (tmp_path / "data").mkdir()
+    with start("kvraft-3", tmp_path, f"exit {status}") as container:
+        assert container.wait() == status
+
+    (kept,) = tmp_path.glob("data*")
+    assert (kept.name != "data") == (status == REMOVED_STATUS)
+
+
+def test_the_node_gets_sigterm_and_the_container_waits_for_it(tmp_path):
+    script = "trap 'exit 7' TERM; echo running; while sleep 0.05; do :; done"
+    with start("kvraft-0", tmp_path, script) as container:
+        assert container.stdout.readline() == "running\n"
+        container.terminate()
+        assert container.wait() == 7
 
 
 @pytest.mark.parametrize(("ordinal", "option"), [(0, "--peers"), (2, "--peers"), (3, "--join")])

@@ -46,7 +46,6 @@ PARTITION_S = 15.0
 """Longer than the TTL of the writer's lock."""
 NO_IMAGE = "INVALID"
 """An image name that fails without a request to any registry."""
-REMOVED_STATUS = 4
 STORED_KEYS = """
 from kvraft_client import Client
 with Client("kvraft:4379") as kv:
@@ -278,15 +277,9 @@ class TestNewInstallation:
             assert len(kube.claims()) == 5
 
         with writer.undisturbed("growing onto retained volumes"):
-            scale_up, add = GROW.splitlines()
-            kube.run(scale_up)
-            for name in ("kvraft-3", "kvraft-4"):
-                ended = poll(lambda name=name: last_exit(kube, name), f"{name} to exit")
-                assert ended["exitCode"] == REMOVED_STATUS
-                assert "was removed from its cluster" in ended["message"]
-                kube.run(REPLACE_VOLUME.replace("kvraft-1", name))
-            kube.run(add)
+            kube.run(GROW)
             kube.await_pods(5)
+            assert "data-removed-" in kube.run("kubectl exec kvraft-4 -- ls /var/lib/kvraft")
 
         with writer.undisturbed("shrinking"):
             kube.run(SHRINK)
@@ -311,11 +304,6 @@ class TestNewInstallation:
             assert (
                 kube.claims()["data-kvraft-1"]["spec"]["resources"]["requests"]["storage"] == "2Gi"
             )
-
-
-def last_exit(kube, pod):
-    found = kube.pods().get(pod)
-    return found and container_of(found).get("lastState", {}).get("terminated")
 
 
 def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_path, show):
