@@ -281,7 +281,10 @@ class TestNewInstallation:
             kube.await_pods(5)
             assert "data-removed-" in kube.run("kubectl exec kvraft-4 -- ls /var/lib/kvraft")
 
-        with writer.undisturbed("shrinking"):
+        with writer.undisturbed("shrinking, after an interrupted first step"):
+            kube.run(scale(4))
+            kube.await_pods(4)
+            assert "disconnected: kvraft-4" in kube.attempt("TIMEOUT=0 deploy/rollout.sh").stderr
             kube.run(SHRINK)
             assert len(kube.status()) == len(kube.pods()) == len(kube.claims()) == 3
 
