@@ -131,7 +131,7 @@ def replacing(
         return present if is_added and _was_replaced(present, old, name) else _gone(present, old)
     if old == name and is_added:
         return present
-    started = _conflict(present, wanted) or _started(present, wanted)
+    started = _too_few(present, wanted) or _conflict(present, wanted) or _started(present, wanted)
     return started if isinstance(started, Refused) else replace(started, is_forced=force)
 
 
@@ -157,8 +157,8 @@ def _gone(present: Configure, old: str) -> Refused:
     return Refused(Reason.MEMBER_UNKNOWN, f"{_unknown(present, old).message}. {advice}")
 
 
-def _conflict(present: Configure, wanted: Replacement) -> Refused | None:
-    """Refuse a replacement that involves a member of another replacement, or the only voter."""
+def _too_few(present: Configure, wanted: Replacement) -> Refused | None:
+    """Refuse a replacement that would leave a single voter."""
     old, new, voting = wanted.old, wanted.new, voters(present)
     if voting == {old}:
         return invalid(
@@ -166,6 +166,17 @@ def _conflict(present: Configure, wanted: Replacement) -> Refused | None:
             f"remove {old}. If you want a single node again, then remove one of the new members "
             "with --single"
         )
+    if voting == {old, new}:
+        return invalid(
+            f"cannot replace {old} by {new}: {new} already votes, and would be the only voter. "
+            f"Name a new node, or run `kvraft member remove {old} --single`"
+        )
+    return None
+
+
+def _conflict(present: Configure, wanted: Replacement) -> Refused | None:
+    """Refuse a replacement that involves a member of another replacement."""
+    old, new, voting = wanted.old, wanted.new, voters(present)
     if old in voting and (other := replacement_by(present, old)):
         return _under_way(other)
     if new == old or new not in by_name(present):

@@ -47,10 +47,11 @@ def paused(present: Configure, new: str, health: Health) -> Problem | None:
 
 
 def goes_first(present: Configure, new: str, health: Health) -> str | None:
-    """Return the unreachable voter that must be removed before `new` is promoted, or None."""
+    """Return the unreachable or lagging voter to remove before `new` is promoted, or None."""
     names = voters(present)
     old = next((each.old for each in leaving(present).values() if each.new == new), None)
-    return old if old in names - health.reachable and len(names) > 2 else None
+    is_behind = old in names - health.current and len(names) > 2
+    return old if is_behind and not paused(present, new, health) else None
 
 
 def before_promotion(

@@ -179,9 +179,9 @@ def replace_member(
     """Replace a member by a new node, and wait until the replacement is finished.
 
     The cluster records the replacement, and finishes it even if this command is interrupted. NEW
-    catches up as a learner. An unreachable OLD is then removed before NEW is promoted, and a
-    healthy OLD afterwards. OLD is removed at once if it is a learner, or if NEW has the same name
-    or address. To cancel the replacement, remove NEW.
+    catches up as a learner. An unreachable or lagging OLD is then removed before NEW is promoted,
+    and a healthy OLD afterwards. OLD is removed at once if it is a learner, or if NEW has the same
+    name or address. To cancel the replacement, remove NEW.
 
     The exit status is 1 if --wait expires first. You can repeat the command at any time.
 

@@ -64,6 +64,7 @@ def test_a_repeated_replacement_changes_nothing_and_a_mistyped_one_is_refused(pr
         (THREE, ("n3", "n2", "h:3"), "n2 is already a member"),
         (HALF_DONE, ("n2", "n2", "h:9"), "would leave a single voter"),
         (Configure(1, THREE.peers[:1]), ("n1", "n4", "h:4"), "the only voter"),
+        (Configure(1, THREE.peers[:2]), ("n1", "n2", "h:2"), "n2 already votes"),
     ],
 )
 def test_a_conflicting_replacement_is_refused(present, request_, told):

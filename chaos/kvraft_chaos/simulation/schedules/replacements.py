@@ -115,6 +115,19 @@ def the_leader_is_replaced(world: World) -> Findings:
     )
 
 
+@schedule(size=4, settings=REAL)
+def a_member_with_a_hanging_disk_is_replaced(world: World) -> Findings:
+    """The old member responds to heartbeats, but it stores no entries and completes no quorum."""
+    cluster = bootstrapped(world, "ABC")
+    cluster.join("D", "A")
+    world["C"].speed.hangs = True
+    steps = _steps(world)
+    _replace(cluster, "C", "D")
+    world.restart("D")
+    done = _ends_with(cluster, "ABD")
+    return findings(unfinished=not done, wrong_order=steps != ["ABC", "AB", "ABD"])
+
+
 @schedule(size=3, settings=REAL)
 def one_of_two_voters_is_replaced(world: World) -> Findings:
     cluster = bootstrapped(world, "AB")
