@@ -2,9 +2,11 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from itertools import chain
+from math import inf
 from typing import Final
 
-from kvraft.consensus.interface import Consensus
+from kvraft.consensus.interface import Consensus, ConsensusStatus
 from kvraft.problems import Code, Problem
 from kvraft.replica.leadership import LeadershipTransfer
 from kvraft.replica.reports import Reports, reports_disk
@@ -63,8 +65,7 @@ class Learners:
         """Return a warning if the learner is not connected, or lacks memory or disk space."""
         status = self._consensus.status()
         if not any(peer.name == name and peer.connected for peer in status.peers):
-            problems = (*status.problems, *self._host_problems())
-            cause = next((it for it in problems if unreached(it) == name), None)
+            cause = self._cause(name, status)
             address = self._consensus.addresses().get(name)
             waits = Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=cause or NOT_THERE)
             own = self._consensus.addresses().get(status.name)
@@ -72,11 +73,20 @@ class Learners:
             return replace(waits, advice=advice.format(name=name, own=own))
         if shortage := self._too_small(name):
             return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
-        report = self._reports.received_since(name, float("-inf"))
+        report = self._reports.received_since(name, -inf)
         free = None if report is None else report.free_disk_bytes
         if free is not None and free < self._least_free:
             return self._needs_disk(f"has {free >> 20} MiB")
         return None
+
+    def _cause(self, name: str, status: ConsensusStatus) -> Problem | None:
+        """Return the warning that best explains why a learner is not connected, or None."""
+        own = (*status.problems, *self._host_problems())
+        # Only the member at the learner's `join` address may know that its release is too old.
+        reports = (self._reports.received_since(peer.name, -inf) for peer in status.peers)
+        known = (*own, *(it for report in reports if report for it in report.problems))
+        too_old = (it for it in known if it.is_about(name, Code.VERSION_TOO_OLD))
+        return next(chain(too_old, (it for it in own if unreached(it) == name)), None)
 
     def unconfirmed(self, name: str, since: float) -> Problem | None:
         """Return a warning unless the learner has reported its free space after the time `since`.

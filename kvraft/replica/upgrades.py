@@ -193,15 +193,24 @@ class Upgrades:
 
 def too_early(consensus: Consensus, machine: StateMachine, command: Command) -> Denied | None:
     """Refuse a command that needs a newer version, unless the leader can upgrade for it."""
-    waits = waits_for(consensus, machine, version_of(command), command)
-    if not waits and _drops_absent_voter(machine, present(consensus), command):
+    waits, hellos = waits_for(consensus, machine, version_of(command), command), present(consensus)
+    if not waits and _drops_absent_voter(machine, hellos, command):
         return None
-    return pending(waits)
+    absent = machine.members.keys() - hellos.keys()
+    heard = {name: hello.command_version for name, hello in hellos.items()}
+    lost = ", ".join(sorted(absent & voters(machine.configuration)))
+    if not lost or obstacles(machine.members, SKIPS_MEMBERS_SINCE, absent, heard):
+        return pending(waits)
+    return pending(
+        waits,
+        f"start {lost} with the new release; a member that will not return must first be dropped "
+        "with `kvraft member replace` or `kvraft member remove`",
+    )
 
 
-def pending(waits: Collection[str]) -> Denied:
+def pending(waits: Collection[str], advice: str = "") -> Denied:
     text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
-    return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
+    return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice)
 
 
 def waits_for(

@@ -133,6 +133,8 @@ def test_a_learner_of_the_old_release_arrives_after_the_upgrade(released):
     late.join(machines["n1"])
     late.says("n4 runs an older kvraft")
     until(lambda: "VERSION_TOO_OLD" in warnings(machines), LIMIT_S)
+    with machines["n2"].client() as kv:
+        until(lambda: "n4 runs an older kvraft" in kv.members()[-1].waits_for, LIMIT_S)
     assert roles(machines["n1"])["n4"] == "learner"
 
     late.stop()

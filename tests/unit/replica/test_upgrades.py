@@ -338,7 +338,17 @@ def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):
     (denied,) = rig.submit(with_learners(rig.replica.machine.configuration, {"n4": "h:1"}))
 
     assert "n3 runs kvraft 0.1" in denied.message
+    assert "`kvraft member replace`" in denied.advice
     assert settle(rig) == []
+
+
+@pytest.mark.parametrize("prepare", [put_on_hold, downgrade_n2, reconnect_n3])
+def test_a_replacement_is_not_suggested_if_it_would_not_upgrade_the_cluster(rig, prepare):
+    lose_n3(rig)
+    prepare(rig)
+    (denied,) = rig.submit(with_learners(rig.replica.machine.configuration, {"n4": "h:1"}))
+
+    assert (denied.reason, denied.advice) == (Reason.UPGRADE_PENDING, "")
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
