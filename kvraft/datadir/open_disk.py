@@ -239,7 +239,8 @@ def check_members(
         found = _members_on_disk(open_contents(disk, directory))
         facts.save(dataclasses.replace(facts.metadata, members=found))
     recorded, rejoins = facts.metadata.addresses, directory.identity.rejoining
-    has_had_peers = recorded and max(len(recorded), len(facts.metadata.members)) > 1
+    sizes = len(recorded), len(facts.metadata.members), 1 + len(facts.metadata.given)
+    has_had_peers = recorded and max(sizes) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
         return  # skip the check, because the members may have changed since they were stored
     members = recorded or facts.metadata.members

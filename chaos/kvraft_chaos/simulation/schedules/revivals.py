@@ -84,3 +84,17 @@ def a_move_is_confirmed_while_the_source_runs(world: World) -> Findings:
     errors: list[str | None] = []
     world["C"].post(lambda: errors.append(world["C"].engine().confirm_move()))
     return findings(confirmed=errors == [None])
+
+
+@schedule(settings=REAL)
+def the_last_member_moves_and_restarts(world: World) -> Findings:
+    """The only remaining member must keep starting with its first `--peers` after a move."""
+    cluster = bootstrapped(world, "ABC")
+    for name in "BC":
+        cluster.shrink(name)
+    _copy(cluster, "A")
+    world["A"].post(world["A"].engine().confirm_move)
+    world.run(SETTLE_S)
+    world.crash("A")
+    world.restart("A")
+    return findings(does_not_serve=not serves(world))
