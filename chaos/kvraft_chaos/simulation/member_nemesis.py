@@ -270,6 +270,8 @@ class MemberNemesis(Nemesis):
             join = "" if node.name == leader else addresses[leader]
             join = join or next(iter(others.values()), node.addresses.join)
             node.addresses = Addresses(node.addresses.own, given, join=join)
+            if node.peers and not others:
+                node.peers = (node.name,)  # as `--single`
 
     def _relocate(self, node: SimulatedNode) -> None:
         self._world.shared.count("moves")
