@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.settings import Switches
+from kvraft.core.members import by_name
 from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.campaign import FINAL_IDENTITY, PATIENCE, Campaign
@@ -218,7 +219,12 @@ class MembersCampaign(Campaign):
             node.start()
         elif node.disk_lost and node.refused_by(world.leader()) is Code.DISK_MISMATCH:
             world.wipe(node.name)
-            node.rejoin = True
+            # An empty node is accepted only at the address that the log records for the member.
+            listed = by_name(cluster.listed)[node.name].address or node.addresses.own
+            for old in world.old_machines.values():
+                if old.addresses.own == listed:
+                    old.addresses = replace(old.addresses, own=cluster.new_address(old.name))
+            node.addresses, node.rejoin = replace(node.addresses, own=listed), True
             node.start()
 
 
