@@ -65,6 +65,8 @@ class Handshake:
         name, now = hello.name, self._shared.runtime.now()
         link, view = self._links.peek(name), self._view(hello, now)
         refusal, effects = peer_check.decide(view, hello)
+        if view.holder and (hello.is_copy or view.holder.is_copy):
+            self.precedence.copy_met_at = now
         if refusal is not None and refusal.code is Code.VERSION_TOO_OLD:
             self._outdated[name] = refusal
         elif refusal is None or refusal.code is not Code.CLUSTER_NAME_MISMATCH:
@@ -129,7 +131,7 @@ class Handshake:
             ),
             holder_ignores_pings=link.outbound and is_old,
             challenge=self._challenge(link, now),
-            is_rotating=self._rotation.is_running(now),
+            is_rotating=self._rotation.is_running(now) and precedence.may_be_clone(hello, now),
             may_rotate=self._rotation.may_start,
         )
 

@@ -73,7 +73,7 @@ class View:
     is_displaced: bool  # whether the table favours another process that we have yet to dial back
     holder_ignores_pings: bool  # whether the already connected peer's release lacks ping support
     challenge: Challenge
-    is_rotating: bool  # whether a disk ID rotation has started recently
+    is_rotating: bool  # whether a recent disk ID rotation makes this node distrust the peer
     may_rotate: bool  # whether this node can start a disk ID rotation
 
 

@@ -23,6 +23,9 @@ class Precedence:
         self._membership = membership
         self.led_at = shared.runtime.now()
         """Time at which this node last had a leader, or else the time of its start."""
+        self.has_leader = False
+        self.copy_met_at = float("-inf")
+        """Time at which a detected copy last competed with another process for a name."""
 
     def prevails(self, one: Hello, other: Hello) -> bool:
         """Return whether the newest member table that this node knows of favours `one`."""
@@ -47,9 +50,19 @@ class Precedence:
         """Return whether only new disk IDs can lock out a rival that has the member's disk ID.
 
         A copy that runs beside its source would take the member's place at the source's next
-        restart. The source of a connected copy is not locked out, because a quorum may need it.
+        restart. The source of a connected copy is not locked out, because a quorum may need it. A
+        copy cannot vote, so its rotation waits until there is a leader to finish it.
         """
-        return not holder.is_copy and (rival.is_copy or not self.prevails(holder, rival))
+        is_needed = self.has_leader if rival.is_copy else not self.prevails(holder, rival)
+        return is_needed and not holder.is_copy
+
+    def may_be_clone(self, hello: Hello, now: float) -> bool:
+        """Return whether a running rotation must distrust a newly started peer.
+
+        If a detected copy explains the rotation, copies of other members would be detected as well.
+        Refusing every restarted member would then only keep a quorum from forming.
+        """
+        return hello.is_copy or now - self.copy_met_at > self._shared.timing.rotation_ms / 1000
 
     def _is_recorded(self, hello: Hello) -> bool:
         disks = self._membership.disks

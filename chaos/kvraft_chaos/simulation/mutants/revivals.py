@@ -89,3 +89,15 @@ def move_confirmed_despite_refusals() -> Patch:
             return confirm_move(self)
 
     return replaced(Membership, "confirm_move", regardless)
+
+
+@mutant("a_copy_meets_its_source_without_a_leader", "rotates")
+def copy_rotates_without_a_leader() -> Patch:
+    """Bug: a detected copy starts a disk ID rotation although no leader can finish it."""
+    return replaced(Precedence, "needs_rotation", lambda _, holder, __: not holder.is_copy)
+
+
+@mutant("the_leader_restarts_while_a_copy_is_locked_out", "does-not-serve")
+def rotation_for_a_copy_refuses_members() -> Patch:
+    """Bug: restarted members are refused during a rotation that a detected copy has caused."""
+    return replaced(Precedence, "may_be_clone", lambda *_: True)

@@ -98,3 +98,36 @@ def the_last_member_moves_and_restarts(world: World) -> Findings:
     world.crash("A")
     world.restart("A")
     return findings(does_not_serve=not serves(world))
+
+
+def _source_runs_again(cluster: Cluster) -> SimulatedNode:
+    """Copy C's directory, leave the copy stopped, and return the running source."""
+    old = _copy(cluster, "C")
+    cluster.world.crash("C")
+    old.start()
+    cluster.world.run(1.5)
+    return old
+
+
+@schedule(size=5, settings=REAL)
+def a_copy_meets_its_source_without_a_leader(world: World) -> Findings:
+    """A rotation cannot finish without a leader, and would keep returning members out."""
+    cluster = bootstrapped(world, "ABCDE")
+    world.crash("B", "D", "E")
+    _source_runs_again(cluster)
+    world.restart("C")
+    world.until(lambda: world["C"].refused_by("A"))
+    return findings(rotates=world["A"].engine().hello().next_disk_id)
+
+
+@schedule(settings=REAL)
+def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
+    """A rotation that a detected copy has caused must not keep a restarted member out."""
+    old = _source_runs_again(bootstrapped(world, "ABC"))
+    world["A"].pause()
+    world.restart("C")
+    world.until(lambda: world["B"].engine().hello().next_disk_id)
+    world.crash("A", "C")
+    old.crash()
+    world.restart("A")
+    return findings(does_not_serve=not serves(world))
