@@ -67,10 +67,7 @@ class Handshake:
         refusal, effects = peer_check.decide(view, hello)
         if view.holder and (hello.is_copy or view.holder.is_copy):
             self.precedence.copy_met_at = now
-        if refusal is not None and refusal.code is Code.VERSION_TOO_OLD:
-            self._outdated[name] = refusal
-        elif refusal is None or refusal.code is not Code.CLUSTER_NAME_MISMATCH:
-            self._outdated.pop(name, None)
+        self._note_release(name, refusal)
         if Effect.RECORD_HELLO in effects:
             self._links[name].seen = hello
         if Effect.RECORD_STRANGER in effects:
@@ -88,6 +85,12 @@ class Handshake:
         if Effect.ROTATE_IDS in effects:
             self._rotation.start()
         return refusal
+
+    def _note_release(self, name: str, refusal: Problem | None) -> None:
+        if refusal is not None and refusal.code is Code.VERSION_TOO_OLD:
+            self._outdated[name] = refusal
+        elif refusal is None or refusal.code is not Code.CLUSTER_NAME_MISMATCH:
+            self._outdated.pop(name, None)
 
     def _view(self, hello: Hello, now: float = inf) -> View:
         shared, membership, link = self._shared, self._membership, self._links.peek(hello.name)
