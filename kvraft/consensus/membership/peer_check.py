@@ -215,9 +215,11 @@ def _history_fault(view: View, hello: Hello) -> str:
 def _check_address(view: View, hello: Hello) -> Problem | None:
     """Refuse an empty node on a member's former machine, which `--peers` may still list.
 
-    The leader would otherwise register the empty disk whenever the member itself is down.
+    The leader would otherwise register the empty disk whenever the member itself is down. A node
+    that has received a part of the log, but has not finished rejoining, counts as empty.
     """
-    if not view.moved_to or hello.cluster_id or view.has_expected_disk:
+    has_data = hello.cluster_id and not hello.rejoining
+    if not view.moved_to or has_data or view.has_expected_disk:
         return None
     return Code.FORMER_ADDRESS.of(node=hello.name, address=hello.address, recorded=view.moved_to)
 

@@ -189,9 +189,14 @@ RECORDED = {
         OTHER_DISK | EMPTY | {"rejoining": True},
         Code.FORMER_ADDRESS,
     ),
-    "former address, with data": (
+    "former address, partly rejoined": (
         UNEXPECTED | {"moved_to": "b:2"},
         OTHER_DISK | {"rejoining": True},
+        Code.FORMER_ADDRESS,
+    ),
+    "former address, with data": (
+        UNEXPECTED | {"moved_to": "b:2"},
+        OTHER_DISK | {"members_index": 1_000},
         None,
     ),
     "former address, recorded disk": ({"moved_to": "b:2"}, EMPTY, None),
