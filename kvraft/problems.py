@@ -48,7 +48,10 @@ class Code(Enum):
     """A connecting peer uses this node's own name, or this node has dialled its own address."""
     REMOVED = "{node} was removed from this cluster"
     """A node that was removed from the cluster tries to connect with its old data."""
-    NOT_A_MEMBER = "{node} is not a member of this cluster, whose members are {members}"
+    NOT_A_MEMBER = (
+        "{node} is not a member of this cluster, whose members are {members} (cluster ID "
+        "{cluster_id})"
+    )
     """A connecting node has a name that is not in the cluster's member list."""
     MEMBERS_UNKNOWN = (
         "{peer} does not know the members yet, and is asking the node at its --join address"
