@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+from typing import ClassVar
 
 import pytest
 from command_line import kvraft
@@ -36,7 +37,10 @@ def value(machine, key):
 class Writer:
     """Writes until stopped, and remembers what was acknowledged."""
 
+    started: ClassVar[list["Writer"]] = []
+
     def __init__(self, *machines):
+        self.started.append(self)
         self.acknowledged = []
         self._endpoints = ",".join(machine.endpoint for machine in machines)
         self._stopped = threading.Event()
@@ -59,6 +63,14 @@ class Writer:
         self._stopped.set()
         self._thread.join()
         return self.acknowledged
+
+
+@pytest.fixture(autouse=True)
+def _stop_writers():
+    """Keep the writer of a failed test from disturbing later tests."""
+    yield
+    while Writer.started:
+        Writer.started.pop().stop()
 
 
 # -- a cluster begins once

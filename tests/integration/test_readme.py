@@ -17,7 +17,10 @@ README = (ROOT / "README.md").read_text()
 MONITORING = (ROOT / "docs/monitoring.md").read_text()
 PERFORMANCE = (ROOT / "docs/performance.md").read_text()
 MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting")
-COMMANDS = "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start"
+COMMANDS = (
+    "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start",
+    "member remove",
+)  # fmt: skip
 """That the manual shows with options."""
 
 

@@ -41,11 +41,15 @@ def product():
     modules = [module for name, module in sys.modules.items() if name.startswith(ours)]
     owners = {id(each): each for module in modules for each in (module, *vars(module).values())}
     namespaces = [vars(each) for each in owners.values() if isinstance(each, type | ModuleType)]
+    # After a failed test, pytest stores the exception's type in `sys.last_type`.
+    namespaces = [each for each in namespaces if each is not vars(sys)]
     return [
         (namespace, name, value)
         for namespace in namespaces
         for name, value in namespace.items()
-        if callable(value) or isinstance(value, staticmethod | property | cached_property)
+        if callable(value)
+        or isinstance(value, staticmethod | property | cached_property)
+        or (name.isupper() and isinstance(value, int))
     ]
 
 

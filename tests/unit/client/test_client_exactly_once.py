@@ -297,7 +297,8 @@ def test_many_callers_open_one_session(start):
 
     assert asyncio.run(main()).sessions == 1
     assert len(node.named("Open")) == 2
-    assert sorted(sequence for _, sequence, _ in identities(node)) == sorted([*range(1, 65)] * 2)
+    sent = {(session, sequence) for session, sequence, _ in identities(node)}  # without retries
+    assert sorted(sequence for _, sequence in sent) == sorted([*range(1, 65)] * 2)
 
 
 @pytest.mark.usefixtures("few_tries")

@@ -8,7 +8,7 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason
-from kvraft.core.members import replacing
+from kvraft.core.members import replacing, without
 from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
 from kvraft_chaos.simulation.client_process import application
@@ -179,7 +179,7 @@ def a_disk_comes_back_during_a_change(world: World) -> Findings:
     for name in "BC":
         world[name].speed.extra = 1.5
     last = world["A"].log.last_index
-    removal = cluster.remove("A", "D")
+    removal = cluster.ask("A", partial(without, name="D", allow_single=False, force=True))
     world.restart("E")
     world.run(1.2)
     both = not removal and world["A"].log.last_index > last + 1
