@@ -13,6 +13,7 @@ from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.clients import Clients
 from kvraft_chaos.simulation.member_cluster import Cluster as Cluster  # noqa: PLC0414 - as released
+from kvraft_chaos.simulation.member_cluster import disk_ids
 from kvraft_chaos.simulation.member_nemesis import MACHINES, MemberNemesis
 from kvraft_chaos.simulation.nemesis import CLIENTS, Fault, Nemesis
 from kvraft_chaos.simulation.node import Settings, SimulatedNode
@@ -210,7 +211,7 @@ class MembersCampaign(Campaign):
             cluster.bring_back(node.name)
         if node.name not in cluster.in_use:
             return
-        if node.replaced and (old := cluster.old_machine_of(node.name)):
+        if old := cluster.old_machine_of(node.name) if node.replaced else self._needed_source(node):
             world.crash(node.name)
             old.insert(node.insert(old.disk))
             node.addresses, old.addresses = old.addresses, node.addresses
@@ -226,6 +227,18 @@ class MembersCampaign(Campaign):
                     old.addresses = replace(old.addresses, own=cluster.new_address(old.name))
             node.addresses, node.rejoin = replace(node.addresses, own=listed), True
             node.start()
+
+    def _needed_source(self, node: SimulatedNode) -> SimulatedNode | None:
+        """Return the source of a rejected copy if there is no leader.
+
+        The source may have taken part in a disk ID rotation that cannot commit without it.
+        """
+        world, recorded = self._world, self._cluster.disks.get(node.name)
+        is_rejected = any(node.refused_by(it) is Code.DISK_MISMATCH for it in self._cluster.voters)
+        if world.leader() is not None or not (node.disk_lost and is_rejected):
+            return None
+        namesakes = [old for old in world.old_machines.values() if old.name == node.name]
+        return next((old for old in reversed(namesakes) if recorded in disk_ids(old.disk)), None)
 
 
 def _warnings(node: SimulatedNode) -> list[Problem]:
