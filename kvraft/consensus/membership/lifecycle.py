@@ -24,6 +24,7 @@ from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.membership.state import PERMISSIONS, Event, Facts, State, is_legal
 from kvraft.consensus.messages import Join
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Code
 from kvraft.storage.node_metadata import Move
 
 PROTOCOL_MIN: Final = 1
@@ -309,8 +310,10 @@ class Membership:
         metadata = self.local.identity.metadata
         if metadata.move != Move.UNCONFIRMED:
             return None
-        if refusals := self._links.refusals():
-            return "; ".join(map(str, refusals.values()))
+        # An empty node that does not know the members yet rejects every peer.
+        found = self._links.refusals().values()
+        if refusals := [each for each in found if each.code is not Code.MEMBERS_UNKNOWN]:
+            return "; ".join(map(str, refusals))
         self.local.save_metadata(replace(metadata, move=Move.CONFIRMED))
         self._transition(Event.CONFIRMED)
         self._shared.runtime.event(f"{self._shared.name} may vote: its move was confirmed")

@@ -131,3 +131,16 @@ def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
     old.crash()
     world.restart("A")
     return findings(does_not_serve=not serves(world))
+
+
+@schedule(settings=REAL)
+def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
+    """A learner that does not know the members rejects everyone, which is no sign of the source."""
+    cluster = bootstrapped(world, "A")
+    cluster.join("B", "A")
+    cluster.insist(lambda at: cluster.add(at, "B"), lambda: "B" in cluster.members)
+    _copy(cluster, "A")
+    world.restart("B")
+    world.until(lambda: world["A"].refused_by("B"))
+    world["A"].post(world["A"].engine().confirm_move)
+    return findings(does_not_serve=not serves(world))
