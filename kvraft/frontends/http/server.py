@@ -14,7 +14,7 @@ from typing import Final
 from kvraft.api.errors import CallError
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
-from kvraft.core.commands import Reason
+from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     FOR_DATA,
@@ -138,6 +138,18 @@ def page(request: Request, path: str) -> Response | None:
 
 DRAIN_POLL_S: Final = 0.01
 Route = Callable[[Request, Query], Awaitable[Response | None]]
+HANDOVER_PAUSE_MS: Final = 20
+HANDOVER_RETRIES: Final = 15
+"""A leader's shutdown rejects requests for milliseconds, and plain HTTP clients do not retry."""
+
+
+def is_handover(error: CallError) -> bool:
+    """Return whether a request changed nothing, and the next leader is expected at once."""
+    if error.outcome is not Outcome.NOT_APPLIED:
+        return False
+    if error.reason is Reason.NO_QUORUM:
+        return error.retry_after_ms is not None and error.retry_after_ms <= HANDOVER_PAUSE_MS
+    return error.reason in (Reason.SHUTTING_DOWN, Reason.NOT_LEADER)
 
 
 class HttpServer:
@@ -205,7 +217,7 @@ class HttpServer:
 
     async def _answer(self, serve: Route, request: Request) -> Response | None:
         try:
-            response = await serve(request, Query(request.target.partition("?")[2]))
+            response = await self._through_handover(serve, request)
         except (CallError, ProblemError) as error:
             response = problem_of(error, self._services).response()
             if isinstance(error, CallError) and error.reason is Reason.NO_QUORUM:
@@ -225,6 +237,18 @@ class HttpServer:
         return _safe(
             response._replace(headers=(*response.headers, *of_cluster(self._gateway.cluster_id)))
         )
+
+    async def _through_handover(self, serve: Route, request: Request) -> Response | None:
+        """Serve a request, and repeat it briefly if a change of leader has rejected it."""
+        target = request.target.partition("?")[2]
+        for _ in range(HANDOVER_RETRIES):
+            try:
+                return await serve(request, Query(target))
+            except CallError as error:
+                if self._is_stopping or request.is_begun or not is_handover(error):
+                    raise
+            await asyncio.sleep(HANDOVER_PAUSE_MS / 1000)
+        return await serve(request, Query(target))
 
     async def _serve(self, request: Request, query: Query) -> Response | None:
         path = request.path

@@ -14,6 +14,7 @@ from http_node import serving
 
 from kvraft.api.errors import STATUS
 from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.frontends.http.server import HANDOVER_RETRIES
 from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import error_pb2
@@ -131,9 +132,19 @@ async def test_only_a_node_without_a_quorum_ends_the_connection(http, reason, he
     assert (await http.ask("PUT", "/v1/kv/a", "1")).headers.get("connection") == header
 
 
+async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http):
+    http.node.script = [
+        Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, "n2 is shutting down"),
+        Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n2 is not the leader"),
+        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader", retry_after_ms=20),
+    ]
+
+    assert (await http.ask("PUT", "/v1/kv/a", "1")).status == 201
+
+
 @pytest.mark.parametrize("reason", STATUS)
 async def test_every_reason_has_a_status(http, reason):
-    http.node.script = [Denied(reason, Outcome.NOT_APPLIED, "so it is")]
+    http.node.script = (HANDOVER_RETRIES + 1) * [Denied(reason, Outcome.NOT_APPLIED, "so it is")]
     told = await http.ask("PUT", "/v1/kv/a", "1")
     assert (told.json["reason"], 400 <= told.status < 600) == (reason.value, True)
     assert (told.status == 500) == (reason is Reason.CORRUPT)
