@@ -121,8 +121,9 @@ class DataDirectory:
         if (identity.cluster_id or identity.rejoining) and self._location.has_changed():
             # A node that has not joined yet needs no confirmation, because it cannot vote anyway.
             move = Move.UNCONFIRMED if identity.cluster_id else Move.CONFIRMED
-            # Discard a pending disk ID, because the source directory has that ID too.
-            self.facts.save(replace(self.facts.metadata, move=move, next_disk_id=0))
+            metadata = self.facts.metadata
+            is_shared = bool(metadata.next_disk_id)
+            self.facts.save(replace(metadata, move=move, shares_next_disk_id=is_shared))
         self._location.save()
 
     def require_in_place(self) -> None:

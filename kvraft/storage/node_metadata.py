@@ -77,6 +77,10 @@ class NodeMetadata:
     is_removed: bool = False
     move: str = Move.NONE
     """A `Move` value. During a move, `next_disk_id` is the ID that this node wants to register."""
+    shares_next_disk_id: bool = False
+    """Whether `next_disk_id` was copied from the source directory, so that the move needs yet
+    another ID. The copied ID cannot be discarded, because the log may already contain it.
+    """
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:

@@ -19,7 +19,7 @@ from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVI
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.identity import Directory, LocalNode, NodeIdentity, family
-from kvraft.consensus.membership.moves import start_move
+from kvraft.consensus.membership.moves import continue_move, start_move
 from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.membership.state import PERMISSIONS, Event, Facts, State, is_legal
 from kvraft.consensus.messages import Join
@@ -328,6 +328,7 @@ class Membership:
         self.claims.listen(now)
         if self.facts.is_uninitialized and (initial := self.bootstrap_check.members(self.hello())):
             self._record_initial(initial)
+        continue_move(shared, self.local)
         is_due = now - self._asked_at > shared.timing.election_min_ms / 1000
         if (self.local.identity.rejoining or self.is_moving) and self._is_registered():
             self._finish_joining()

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvraft.consensus.membership.identity import ROTATES_SINCE, LocalNode
 from kvraft.consensus.shared import Shared
-from kvraft.storage.node_metadata import Move
+from kvraft.storage.node_metadata import Move, NodeMetadata
 
 _TEXTS: Final = {
     Move.UNCONFIRMED: "this data directory is a copy",
@@ -26,12 +26,28 @@ def start_move(shared: Shared, local: LocalNode, cluster_version: int) -> None:
     """Generate a new disk ID if this node has moved. Call this after the log has been replayed."""
     metadata = local.identity.metadata
     move = _move_of(shared, local, cluster_version)
+    is_shared = bool(move) and metadata.shares_next_disk_id
+    metadata = replace(metadata, move=move, shares_next_disk_id=is_shared)
     if move and not metadata.next_disk_id:
-        metadata = replace(metadata, next_disk_id=local.new_disk_id(shared.runtime.random()))
-        shared.runtime.event(f"{_TEXTS[move]}: asking the cluster to register a new disk ID")
-    metadata = replace(metadata, move=move)
-    if metadata != local.identity.metadata:
+        _draw(shared, local, metadata)
+    elif metadata != local.identity.metadata:
         local.save_metadata(metadata)
+
+
+def continue_move(shared: Shared, local: LocalNode) -> None:
+    """Generate the node's own disk ID, once the ID that it shares with its source is registered."""
+    metadata = local.identity.metadata
+    if metadata.shares_next_disk_id and not metadata.next_disk_id:
+        _draw(shared, local, metadata)
+        for peer in shared.peers:
+            shared.runtime.reset(peer, "reconnecting to announce a new disk ID")
+
+
+def _draw(shared: Shared, local: LocalNode, metadata: NodeMetadata) -> None:
+    disk_id = local.new_disk_id(shared.runtime.random())
+    local.save_metadata(replace(metadata, next_disk_id=disk_id, shares_next_disk_id=False))
+    cause = _TEXTS[Move(metadata.move)]
+    shared.runtime.event(f"{cause}: asking the cluster to register a new disk ID")
 
 
 def _move_of(shared: Shared, local: LocalNode, cluster_version: int) -> Move:

@@ -59,10 +59,14 @@ def copy_votes_at_once() -> Patch:
 
 @mutant("a_waiting_copy_is_copied_again", "shares-a-disk-id")
 def copy_keeps_a_pending_disk_id() -> Patch:
-    """Bug: a copy registers the new disk ID that its source has generated."""
-    return _after_detection(
-        lambda it, before: replace(it.facts.metadata, next_disk_id=before.next_disk_id)
-    )
+    """Bug: a copy ends its move with the new disk ID that its source has generated."""
+    return _after_detection(lambda it, _: replace(it.facts.metadata, shares_next_disk_id=False))
+
+
+@mutant("a_node_is_copied_while_its_new_disk_id_is_being_recorded", "does-not-serve")
+def copy_discards_a_pending_disk_id() -> Patch:
+    """Bug: a copy forgets the pending disk ID of its source, which the log already contains."""
+    return _after_detection(lambda it, _: replace(it.facts.metadata, next_disk_id=0))
 
 
 @mutant("a_node_is_copied_before_it_has_joined", "shares-a-disk-id")

@@ -49,7 +49,7 @@ def a_stray_copy_waits_for_a_restart_of_its_source(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_waiting_copy_is_copied_again(world: World) -> Findings:
-    """The second copy must not ask for the disk ID that the first copy has generated."""
+    """The second copy must not keep the disk ID that the first copy has generated."""
     cluster = bootstrapped(world, "ABC")
     world.crash("A", "B")
     _copy(cluster, "C")
@@ -58,6 +58,20 @@ def a_waiting_copy_is_copied_again(world: World) -> Findings:
     world.restart("A", "B")
     world.until(lambda: not world["C"].disk_lost)
     return findings(shares_a_disk_id=cluster.disks["C"] in shared)
+
+
+@schedule(settings=REAL)
+def a_node_is_copied_while_its_new_disk_id_is_being_recorded(world: World) -> Findings:
+    """The cluster registers the first copy's ID, and must still accept the second copy."""
+    cluster = bootstrapped(world, "ABC")
+    before = cluster.disks["C"]
+    _copy(cluster, "C")
+    world.until(lambda: cluster.disks["C"] != before)
+    world.crash("C")  # before C learns of the commit
+    _copy(cluster, "C")
+    world.run(2 * SETTLE_S)
+    world.crash("B")
+    return findings(does_not_serve=not serves(world))
 
 
 @schedule(size=4, settings=REAL)
