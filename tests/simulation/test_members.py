@@ -80,6 +80,24 @@ def test_a_dialled_address_decides_which_machine_of_a_name_is_reached():
         assert world["C"].process is None
 
 
+def test_the_operator_counts_an_uncommitted_removal_also_on_a_stopped_node():
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "ABC")
+        cluster.boot()
+        world.lead("A")
+        world.run(1.0)
+        assert cluster.fewest_voters() == 3
+
+        world.cut("A", "B")
+        cluster.remove("A", "C")
+        world.until(lambda: world["A"].voters == {"A", "B"})
+        world.run(0.1)
+        assert (len(cluster.voters), cluster.fewest_voters()) == (3, 2)
+
+        world.crash(*"ABC")
+        assert cluster.fewest_voters() == 2
+
+
 @pytest.mark.parametrize(
     ("down", "violations"),
     [("A", ["quorum-does-not-serve"]), ("AB", [])],

@@ -4,8 +4,9 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import count
 
+from kvraft.consensus.log.journal import payload_of
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.core.commands import Bootstrap, Configure, Member, MemberDisk
+from kvraft.core.commands import Bootstrap, Configure, Member, MemberDisk, members_in
 from kvraft.core.members import voters, with_learners, without
 from kvraft.core.results import Refused
 from kvraft.replica.outcomes import Answer, Denied
@@ -18,7 +19,7 @@ from kvraft_chaos.simulation.campaign import PATIENCE
 from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.node import SimulatedNode
-from kvraft_chaos.simulation.node_log import DATA
+from kvraft_chaos.simulation.node_log import DATA, stored_log
 from kvraft_chaos.simulation.world import World
 
 Change = Callable[[Configure], Configure | Refused]
@@ -57,6 +58,7 @@ class Cluster:
         """The old machines that have an empty disk, which the cluster has not recorded."""
         self.dead: set[str] = set()
         """The members whose machines have failed, and stay off while they are being replaced."""
+        self._listed_index = 0
         self._first = tuple(first)
         self._numbers = count(1)
         addresses = {name: self.new_address(name) for name in world.names}
@@ -79,6 +81,21 @@ class Cluster:
     def voters(self) -> set[str]:
         """The names of the voters."""
         return voters(self.listed) or {*self._first}
+
+    def fewest_voters(self) -> int:
+        """Return the smallest number of voters in the applied or any pending configuration.
+
+        A removal whose outcome is unknown is in effect on every node whose log contains it.
+        """
+        sizes = [len(self.voters)]
+        for name in self.voters:
+            node = self.world[name]
+            log = node.process.log if node.process else stored_log(node.disk, name)
+            for entry in log.between(max(self._listed_index + 1, log.first_index), log.last_index):
+                _, listed = members_in(payload_of(entry.command)) or ({}, ())
+                if listed:
+                    sizes.append(sum(not peer.is_learner for peer in listed))
+        return min(sizes)
 
     @property
     def awaited(self) -> set[str]:
@@ -103,7 +120,7 @@ class Cluster:
 
     def _configure(self, new: Configure, index: int) -> None:
         before, names = self.listed, self.members
-        self.listed = new
+        self.listed, self._listed_index = new, index
         self.world.shared.trace(f"entry {index}: {new}")
         for name in {*names} - {*self.members}:
             self.former_members.add(name)

@@ -56,9 +56,9 @@ class OldMachineNemesis(MemberNemesis):
     def _move_to(self, node: SimulatedNode, early: SimulatedDisk | None) -> None:
         cluster, chance, count = self._cluster, self._chance, self._world.shared.count
         recorded = cluster.disks.get(node.name)
-        is_alone = len(cluster.voters) < 3  # the other voters have no quorum
         if not self._may_move() or node.disk_lost or recorded not in disk_ids(early or node.disk):
             return
+        is_alone = cluster.fewest_voters() < 3  # the other voters have no quorum
         if early and is_alone:
             return
         others = [self._world[name] for name in sorted(cluster.voters - {node.name})]
