@@ -112,9 +112,10 @@ def test_a_watch_follows_the_calls_to_the_new_connection(nodes, shared):
             shared.offer(n2.endpoint)
             await kv.put("k", "1")
             assert (await watch.next(30)).entry == "1"
-            await asyncio.to_thread(until, lambda: n2.named("Watch"))
+            second = asyncio.ensure_future(watch.next(30))  # a watch resumes only while it is read
+            await asyncio.to_thread(until, lambda: n2.named("Watch"), 10.0)
             await kv.put("k", "2")
-            assert (await watch.next(30)).entry == "2"
+            assert (await second).entry == "2"
 
     asyncio.run(run())
 
