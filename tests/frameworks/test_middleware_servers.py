@@ -114,8 +114,11 @@ def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, end
 @pytest.mark.parametrize(
     ("name", "app"), [("uvicorn", "fastapi_asgi"), ("gunicorn-gthread", "flask_wsgi")]
 )
-def test_servers_of_the_last_release_and_new_ones_share_records(name, app, endpoints, tmp_path):
-    released = environment_of(tmp_path, "0.3")
+def test_servers_of_the_last_release_and_new_ones_share_records(
+    name, app, endpoints, tmp_path, tmp_path_factory
+):
+    # Web servers import from their working directory, so the release must be unpacked elsewhere.
+    released = environment_of(tmp_path_factory.mktemp("release"), "0.3")
     with (
         serving(name, app, tmp_path, endpoints, released) as old,
         serving(name, app, tmp_path, endpoints) as new,
