@@ -19,7 +19,7 @@ class BindError(OSError):
 
 
 async def open_sockets(
-    host: str, port: int, segment_bytes: int | None = None
+    host: str, port: int, segment_bytes: int | None = None, *, backlog: int = _BACKLOG
 ) -> list[socket.socket]:
     """Open non-blocking listening sockets on every address of a host, or raise OSError.
 
@@ -41,8 +41,11 @@ async def open_sockets(
             if segment_bytes is not None:
                 with contextlib.suppress(OSError):  # macOS rejects values above its default
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, segment_bytes)
-            sock.bind(target)
-            sock.listen(_BACKLOG)
+            if sockets[1:]:  # with port 0, all addresses use the port that the first one got
+                sock.bind((target[0], sockets[0].getsockname()[1], *target[2:]))
+            else:
+                sock.bind(target)
+            sock.listen(backlog)
     except OSError:
         for sock in sockets:
             sock.close()
@@ -58,8 +61,13 @@ class Listener:
         sockets: list[socket.socket],
         admit: Callable[[socket.socket], None],
         failed: Callable[[OSError], None],
+        batch: int = 1,
     ) -> None:
-        """`admit` is called with each new connection, and `failed` with each accept error."""
+        """`admit` is called with each new connection, and `failed` with each accept error.
+
+        `batch` limits the accepts per loop iteration, so that a flood cannot block the event loop.
+        """
+        self._batch = batch
         self._sockets = sockets
         self._admit = admit
         self._failed = failed
@@ -101,18 +109,19 @@ class Listener:
             self._loop.remove_reader(sock)
 
     def accept(self, listening: socket.socket) -> None:
-        """Accept one connection per loop iteration, so that a flood cannot block the event loop.
+        """Accept one batch of the waiting connections.
 
         `loop.sock_accept` is not used, because cancelling it at the wrong moment leaks the socket.
         """
-        try:
-            sock, _ = listening.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-            return
-        except OSError as error:
-            self._failed(error)
-            self._unwatch()
-            self._loop.call_later(_RETRY_S, self._watch)
-            return
-        sock.setblocking(False)
-        self._admit(sock)
+        for _ in range(self._batch):
+            try:
+                sock, _ = listening.accept()
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                self._failed(error)
+                self._unwatch()
+                self._loop.call_later(_RETRY_S, self._watch)
+                return
+            sock.setblocking(False)
+            self._admit(sock)

@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
@@ -53,10 +55,35 @@ class TlsPem:
     key: bytes
 
 
+class ClientAuth(StrEnum):
+    """Whether a listener asks clients for a certificate."""
+
+    REQUIRED = "required"
+    OPTIONAL = "optional"
+    """A certificate is verified if the client presents one."""
+    NONE = "none"
+
+
+_VERIFY_MODES: Final = {
+    ClientAuth.REQUIRED: ssl.CERT_REQUIRED,
+    ClientAuth.OPTIONAL: ssl.CERT_OPTIONAL,
+    ClientAuth.NONE: ssl.CERT_NONE,
+}
+
+
+class AcceptingContext(ssl.SSLContext):
+    """An SSL context for incoming connections."""
+
+    @cached_property
+    def authorities(self) -> frozenset[bytes]:
+        """The trusted CA certificates. All connections of the context share this one copy."""
+        return frozenset(self.get_ca_certs(binary_form=True))
+
+
 class _Accepting(NamedTuple):
     """A server SSL context, and the monotonic time at which it must be replaced."""
 
-    context: ssl.SSLContext
+    context: AcceptingContext
     pem: TlsPem
     until: float
 
@@ -71,6 +98,7 @@ class Certificates:
         host: str | None = None,
         for_grpc: bool = False,
         for_http: bool = False,
+        client_auth: ClientAuth = ClientAuth.REQUIRED,
     ) -> None:
         """Load the TLS files. Raises TlsError if they do not match or no client could connect.
 
@@ -79,6 +107,8 @@ class Certificates:
         """
         self._files = files
         self._host = host
+        self.client_auth = client_auth
+        """Whether incoming connections must present a certificate."""
         self._for_grpc = for_grpc
         self.without_grpc: str | None = None
         """The reason why gRPC clients cannot connect with the loaded files, or None."""
@@ -118,7 +148,7 @@ class Certificates:
         without_grpc = _trouble_for_grpc(pem, self._files) if self._for_grpc else None
         if without_grpc is not None and not self._may_lack_grpc:
             raise TlsError(without_grpc)
-        server = _accepting(pem, self._files)
+        server = self._new_accepting(pem, ())
         client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, self._files)
         if instead_of is not None and (fault := self._new_fault(instead_of, pem)):
             raise TlsError(f"{fault} (if this is intended, restart the node)")
@@ -130,18 +160,34 @@ class Certificates:
         """The PEM data for gRPC. It is validated here, because gRPC would accept a mismatched key
         and then fail every handshake.
         """
-        self._accepting = _Accepting(server, pem, monotonic() + SESSIONS_S)
+        self._accepting: dict[tuple[str, ...], _Accepting] = {(): server}
+        """The server contexts by the application protocols that they offer."""
         self.client = client
         """The SSL context for outgoing peer connections."""
 
     @property
     def server(self) -> ssl.SSLContext:
-        """The SSL context for the next incoming connection; it requires a CA-signed certificate."""
-        found, pem, now = self._accepting, self.pem, monotonic()
-        if found.pem is not pem or now >= found.until:  # another thread may have reloaded the files
+        """The SSL context for the next incoming connection, without ALPN."""
+        return self.accepting(())
+
+    def accepting(self, alpn: tuple[str, ...]) -> AcceptingContext:
+        """Return the SSL context for the next incoming connection, which prefers `alpn[0]`."""
+        contexts, pem = self._accepting, self.pem  # another thread may reload the files
+        found = contexts.get(alpn)
+        if found is None or found.pem is not pem or monotonic() >= found.until:
             with suppress(OSError, TlsError):  # if the files cannot be opened, keep the old context
-                self._accepting = _Accepting(_accepting(pem, self._files), pem, now + SESSIONS_S)
-        return self._accepting.context
+                found = contexts[alpn] = self._new_accepting(pem, alpn)
+        return (found or contexts[()]).context
+
+    def _new_accepting(self, pem: TlsPem, alpn: Sequence[str]) -> _Accepting:
+        context = AcceptingContext(ssl.PROTOCOL_TLS_SERVER)
+        _configure(context, pem, self._files)
+        context.verify_mode = _VERIFY_MODES[self.client_auth]
+        context.num_tickets = 0  # no TLS 1.3 resumption, so every certificate is checked
+        context.options |= ssl.OP_NO_RENEGOTIATION  # it would bypass the pacing of handshakes
+        if alpn:
+            context.set_alpn_protocols(alpn)
+        return _Accepting(context, pem, monotonic() + SESSIONS_S)
 
     @property
     def first(self) -> Mapping[str, Certificate]:
@@ -174,8 +220,7 @@ class Certificates:
 
     def shares_authority(self, other: "Certificates") -> bool:
         """Return whether the two configurations trust a common CA certificate."""
-        mine = set(self.server.get_ca_certs(binary_form=True))
-        return not mine.isdisjoint(other.server.get_ca_certs(binary_form=True))
+        return not self.accepting(()).authorities.isdisjoint(other.accepting(()).authorities)
 
     def __str__(self) -> str:
         return self._files.cert
@@ -228,6 +273,11 @@ def _versions(files: TlsFiles) -> tuple[tuple[int, ...] | None, ...]:
 
 def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
+    _configure(context, pem, files)
+    return context
+
+
+def _configure(context: ssl.SSLContext, pem: TlsPem, files: TlsFiles) -> None:
     context.check_hostname = False  # peers are authenticated by their CA, not by host name
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # accept an intermediate CA, like gRPC
@@ -239,13 +289,6 @@ def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
         raise TlsError(
             f"TLS cert file {files.cert} and key file {files.key} do not match: {error}"
         ) from error
-    return context
-
-
-def _accepting(pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
-    context = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    context.num_tickets = 0  # no TLS 1.3 resumption, so every connection presents its certificate
-    return context
 
 
 def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = False) -> str | None:

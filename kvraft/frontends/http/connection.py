@@ -124,10 +124,6 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
-        self._is_secure = transport.get_extra_info("sslcontext") is not None
-        if len(self._others) >= self._limits.connections:
-            self._transport.abort()
-            return
         self._others.add(self)
         self._end_after(self._limits.head_s)
 
@@ -149,7 +145,7 @@ class Connection(asyncio.Protocol):
             self._read()
         elif self._http.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
             self._end_after(self._limits.gone_s)
-        return not self._is_secure  # TLS does not support half-closed connections
+        return True
 
     def data_received(self, data: bytes) -> None:
         """Parse the received data, or buffer it while a request is being served."""
@@ -338,8 +334,7 @@ class Connection(asyncio.Protocol):
 
     def _close(self) -> None:
         """Close the connection after the buffered data has been sent."""
-        if not self._transport.is_closing():  # a second close() would discard the TLS state
-            self._transport.close()
+        self._transport.close()
         self._end_after(self._limits.stall_s)
 
 

@@ -38,9 +38,9 @@ from kvraft.frontends.http.connection import (
 )
 from kvraft.frontends.http.keys import PATH as KEYS
 from kvraft.frontends.http.keys import Keys, tags_of
-from kvraft.frontends.http.listener import HttpListener
 from kvraft.frontends.http.metrics import Metrics
 from kvraft.frontends.http.watches import Watches
+from kvraft.net.client_listener import ClientListener
 from kvraft.net.tls import Certificates
 
 logger = logging.getLogger("kvraft")
@@ -161,7 +161,8 @@ class HttpServer:
         self._names = frozenset(name.lower() for name in names)
         self._limits = limits or HttpLimits(connections=services.limits.connections)
         self._connections: set[Connection] = set()
-        self._listeners: list[HttpListener] = []
+        self._monitoring: set[Connection] = set()
+        self._listeners: list[ClientListener] = []
         self._is_stopping = False
         metrics = Metrics(services, self._connections)
         rpcs = Rpcs(services)
@@ -175,23 +176,34 @@ class HttpServer:
             "/readyz": self._readyz,
         }
 
+    def connection(self) -> Connection:
+        """Create the protocol of a new connection that may use all routes."""
+        answer = partial(self._answer, self._serve)
+        return Connection(answer, _refusal, self._connections, self._limits)
+
+    def _monitoring_connection(self) -> Connection:
+        answer = partial(self._answer, self._serve_monitoring)
+        return Connection(answer, _refusal, self._monitoring, self._limits)
+
     async def start(self, host: str, port: int, tls: Certificates | None = None) -> str:
         """Start listening and return the address with the actual port, or raise BindError."""
-        return await self._open(self._serve, self._connections, (host, port), tls)
+        return await self._open("HTTP", self.connection, (host, port), tls)
 
     async def start_monitoring(self, host: str, port: int) -> str:
         """Start a listener without TLS that serves only metrics and health probes."""
-        return await self._open(self._serve_monitoring, set(), (host, port), None)
+        return await self._open("metrics", self._monitoring_connection, (host, port), None)
 
     async def _open(
         self,
-        serve: Route,
-        connections: set[Connection],
+        use: str,
+        connect: Callable[[], Connection],
         at: tuple[str, int],
         tls: Certificates | None,
     ) -> str:
-        answer = partial(self._answer, serve)
-        listener = HttpListener(answer, _refusal, connections, self._limits, tls)
+        limit, handshake_s = self._limits.connections, self._limits.head_s
+        listener = ClientListener(
+            use, connect, limit=limit, handshake_s=handshake_s, tls=tls, alpn=("http/1.1",)
+        )
         address = await listener.open(*at)
         self._listeners.append(listener)
         return address
@@ -213,7 +225,13 @@ class HttpServer:
 
     async def stop(self, grace_s: float) -> None:
         """Stop accepting connections, and give pending responses `grace_s` seconds to finish."""
-        await asyncio.gather(*(each.close(grace_s) for each in self._listeners))
+        for listener in self._listeners:
+            await listener.close()
+        connections = self._connections | self._monitoring
+        if under_way := [task for each in connections if (task := each.finish())]:
+            await asyncio.wait(under_way, timeout=grace_s)
+        for connection in self._connections | self._monitoring:
+            connection.abort()
 
     async def _answer(self, serve: Route, request: Request) -> Response | None:
         try:

@@ -138,7 +138,7 @@ async def test_connections_are_limited_and_the_log_says_so_once(caplog):
         for _ in range(2):
             with pytest.raises((ConnectionError, h11.RemoteProtocolError)):
                 await http.ask("GET", "/livez")
-        assert caplog.text.count("HTTP connections: the limit of 2 connections is reached") == 1
+        assert caplog.text.count("for HTTP: the limit of 2 connections is reached") == 1
         for _, writer in others:
             await close(writer)
 

@@ -9,9 +9,8 @@ import pytest
 import trustme
 from http_node import HttpNode, close, serving
 
-from kvraft.frontends.http import listener
 from kvraft.frontends.http.connection import HttpLimits
-from kvraft.net import tls
+from kvraft.net import client_listener, tls
 from kvraft.net.tls import Certificates, TlsFiles
 
 pytestmark = pytest.mark.asyncio
@@ -137,7 +136,7 @@ async def test_a_session_does_not_outlive_the_certificate(tmp_path, monkeypatch)
 
 @pytest.mark.parametrize("loss", ["authority", "certificate"])
 async def test_an_open_connection_does_not_outlive_the_right_to_it(tmp_path, monkeypatch, loss):
-    monkeypatch.setattr(listener, "REVIEW_S", 0.01)
+    monkeypatch.setattr(client_listener, "REVIEW_S", 0.01)
     files, old, new = Files(tmp_path), trustme.CA(), trustme.CA()
     files.write(old)
     certificates = Certificates(files.paths)

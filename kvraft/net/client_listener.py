@@ -1,0 +1,185 @@
+"""A listener for clients of any protocol: it accepts and limits connections, and adds TLS."""
+
+import asyncio
+import logging
+import math
+import socket
+import ssl
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, Protocol, cast
+
+from kvraft.net.listener import BindError, Listener, open_sockets
+from kvraft.net.pacing import shared_pacer
+from kvraft.net.tls import AcceptingContext, Certificates
+from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
+
+logger = logging.getLogger("kvraft")
+
+BACKLOG: Final = 4_096
+"""Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
+ACCEPTS: Final = 32
+"""Maximum number of connections accepted in one loop iteration. They take about 5 ms."""
+REVIEW_S: Final = 5.0
+"""Interval between checks of the certificates of connected clients."""
+LOG_S: Final = 60.0
+"""Minimum interval between two log messages of a listener about refused connections."""
+
+
+class Retiring(Protocol):
+    """The method that every protocol of a client listener must have."""
+
+    def retire(self) -> None:
+        """Finish the work in progress soon, and close the connection."""
+
+
+class _Socket(socket.socket):
+    """An accepted socket that reports when it is closed, whichever protocol it has by then."""
+
+    __slots__ = ("closed",)
+    closed: Callable[["_Socket"], None]
+
+    def close(self) -> None:
+        super().close()
+        self.closed(self)
+
+
+class _Verified(NamedTuple):
+    """A connection whose client presented a certificate."""
+
+    transport: TlsTransport
+    authorities: frozenset[bytes]
+    """The CAs that were trusted when the client connected."""
+    end: float
+    """The Unix time at which the certificate expires."""
+
+
+class ClientListener:
+    """Accepts connections. Each TLS handshake uses the most recently loaded certificates."""
+
+    def __init__(
+        self,
+        use: str,
+        connect: Callable[[], asyncio.BaseProtocol],
+        *,
+        limit: int,
+        handshake_s: float,
+        tls: Certificates | None = None,
+        alpn: Sequence[str] = (),
+        refused: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Create a listener that is not open yet.
+
+        `use` names the listener in messages, such as "HTTP". `connect` creates the protocol of a
+        connection, which must be `Retiring`. `limit` is the maximum number of open connections,
+        including those in the TLS handshake, for which a client has `handshake_s` seconds. `alpn`
+        lists the application protocols in order of preference.
+        """
+        self._use = use
+        self._connect = connect
+        self._limit = limit
+        self._handshake_s = handshake_s
+        self._tls = tls
+        self._alpn = tuple(alpn)
+        self._refused = refused
+        self._listener: Listener | None = None
+        self._acceptor: TlsAcceptor | None = None
+        self._reviewing: asyncio.Task[None] | None = None
+        self._sockets: set[_Socket] = set()
+        self._attaching: set[asyncio.Task[None]] = set()
+        self._verified: dict[_Socket, _Verified] = {}
+        self._logged_at = -math.inf
+        self.refusals = 0
+        """Number of connections that were closed at once because the limit was reached."""
+
+    @property
+    def connections(self) -> int:
+        """Number of open connections."""
+        return len(self._sockets)
+
+    async def open(self, host: str, port: int) -> str:
+        """Start listening and return the address with the actual port, or raise BindError."""
+        shown = f"[{host}]" if ":" in host else host
+        try:
+            sockets = await open_sockets(host, port, backlog=BACKLOG)
+        except OSError as error:
+            text = f"cannot listen for {self._use} on {shown}:{port}: {error.strerror}"
+            raise BindError(text) from error
+        if self._tls is not None:
+            context = partial(self._tls.accepting, self._alpn)
+            self._acceptor = TlsAcceptor(context, self._connect, self._handshake_s, shared_pacer())
+            self._reviewing = asyncio.create_task(self._review(self._tls))
+        self._listener = Listener(sockets, self._admit, self._failed, batch=ACCEPTS)
+        return f"{shown}:{self._listener.port}"
+
+    async def close(self) -> None:
+        """Stop accepting, and end pending handshakes. Established connections stay open."""
+        if self._listener is not None:
+            self._listener.close()
+        if self._reviewing is not None:
+            self._reviewing.cancel()
+        if self._attaching:
+            await asyncio.wait(self._attaching)
+        if self._acceptor is not None:
+            for handshake in list(self._acceptor.handshakes):
+                handshake.abort()
+
+    def _admit(self, accepted: socket.socket) -> None:
+        if len(self._sockets) >= self._limit:
+            accepted.close()
+            self.refusals += 1
+            self._refused()
+            self._warn(
+                f"the limit of {self._limit} connections is reached ({self.refusals} refused since "
+                "the node started); close idle clients, or raise the node's limit on open files"
+            )
+            return
+        sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
+        sock.closed = self._forget
+        self._sockets.add(sock)
+        task = asyncio.create_task(self._attach(sock))
+        self._attaching.add(task)
+        task.add_done_callback(self._attaching.discard)
+
+    async def _attach(self, sock: _Socket) -> None:
+        """Give a socket its transport, which sets TCP_NODELAY and closes the socket in the end."""
+        connect = self._connect
+        if self._acceptor is not None:
+            connect = partial(TlsHandshake, self._acceptor, partial(self._established, sock))
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(connect, sock)
+        except OSError:  # the client has disconnected
+            sock.close()
+        except Exception:  # a bug in the protocol ends only this connection
+            logger.exception("cannot serve a connection for %s", self._use)
+            sock.close()
+
+    def _forget(self, sock: _Socket) -> None:
+        self._sockets.discard(sock)
+        self._verified.pop(sock, None)
+
+    def _established(self, sock: _Socket, transport: TlsTransport) -> None:
+        session: ssl.SSLObject = transport.get_extra_info("ssl_object")
+        if certificate := session.getpeercert():
+            end = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
+            authorities = cast("AcceptingContext", session.context).authorities
+            self._verified[sock] = _Verified(transport, authorities, end)
+
+    async def _review(self, tls: Certificates) -> None:
+        """Retire a connection if its client certificate expires or a CA is no longer trusted."""
+        while True:
+            await asyncio.sleep(REVIEW_S)
+            now, authorities = time.time(), tls.accepting(self._alpn).authorities
+            for sock, shown in list(self._verified.items()):
+                if shown.end < now or not shown.authorities <= authorities:
+                    del self._verified[sock]
+                    cast("Retiring", shown.transport.get_protocol()).retire()
+
+    def _failed(self, error: OSError) -> None:
+        self._warn(str(error.strerror))
+
+    def _warn(self, why: str) -> None:
+        if (now := time.monotonic()) - self._logged_at >= LOG_S:
+            self._logged_at = now
+            logger.warning("cannot accept connections for %s: %s", self._use, why)
