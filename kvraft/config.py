@@ -10,6 +10,7 @@ import re
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from itertools import combinations
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
@@ -27,7 +28,7 @@ from kvraft.formats.cluster_name import RULE, abbreviated, is_name
 from kvraft.formats.pem import without_keys
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import text_of
-from kvraft.net.tls import TlsFiles
+from kvraft.net.tls import ClientAuth, TlsFiles
 
 CLIENT_PORT = 4379
 """Default client port. In a local cluster, each further node's port is higher by PORT_STEP."""
@@ -64,6 +65,13 @@ CONTENT = re.compile("-----BEGIN |[^/]{256}")
 """Detects that a setting holds a file's content, such as a PEM key, instead of the file's path."""
 Values = Mapping[str, Any]
 """Unvalidated values by setting name."""
+
+
+class GrpcServerKind(StrEnum):
+    """The implementations of the gRPC server."""
+
+    NGHTTP2 = "nghttp2"
+    GRPCIO = "grpcio"
 
 
 class ConfigError(ValueError):
@@ -176,6 +184,18 @@ class ValueType(NamedTuple):
     """Whether an empty value is parsed. If False, an empty value leaves the setting unset."""
 
 
+def _one_of(choices: type[StrEnum]) -> ValueType:
+    def read(value: object, *, option: str) -> StrEnum:
+        try:
+            return choices(str(value).lower())
+        except ValueError:
+            expected = ", ".join(choices)
+            raise ConfigError(f"{option}: expected one of {expected}, got {value!r}") from None
+
+    # An empty value is parsed, so that `false` in a TOML file does not select the default.
+    return ValueType("choice", read, {"metavar": "|".join(choices)}, reads_empty=True)
+
+
 NODE_NAME = ValueType("name", _node_name, {"metavar": "NAME"})
 CLUSTER_NAME = ValueType("name", _cluster_name, {"metavar": "NAME"}, reads_empty=True)
 HOST_NAMES = ValueType("host names", _host_names, {"metavar": "NAME,..."})
@@ -226,8 +246,12 @@ SETTINGS = {each.name: each for each in (
             "name of more than 63 characters is abbreviated with a hash."),
     Setting("data_dir", DIRECTORY,
             "Directory for the Raft log, the snapshots and the node metadata.", required=True),
-    Setting("listen", LISTENER, "Address of the gRPC listener for clients.",
+    Setting("listen", LISTENER,
+            "Address of the gRPC listener for clients. With --http-listen, it also serves HTTP.",
             default=f"127.0.0.1:{CLIENT_PORT}"),
+    Setting("grpc_server", _one_of(GrpcServerKind),
+            "Implementation of the gRPC server. grpcio is slower, and serves no HTTP on --listen.",
+            default=GrpcServerKind.NGHTTP2.value),
     Setting("http_listen", LISTENER,
             "Address of the HTTP listener for the API, the web console, metrics and health "
             "probes.", fallback="off"),
@@ -264,11 +288,19 @@ SETTINGS = {each.name: each for each in (
             "Bootstrap a new cluster from this backup. All nodes need the same file and an empty "
             "data directory."),
     Setting("client_tls_ca", FILE,
-            "PEM file with the CA that verifies client certificates. Enables mutual TLS for "
-            "clients."),
+            "PEM file with the CA that verifies client certificates. Enables TLS for clients. Not "
+            "needed with --client-tls-auth none."),
     Setting("client_tls_cert", FILE,
             "PEM file with the certificate that this node presents to clients."),
     Setting("client_tls_key", FILE, "PEM file with the private key of --client-tls-cert."),
+    Setting("client_tls_auth", _one_of(ClientAuth),
+            "Whether gRPC and HTTP clients must present a certificate. With optional, the node "
+            "verifies a certificate if the client presents one; with none, it does not ask. Both "
+            "give full access to anyone who reaches the port.", default=ClientAuth.REQUIRED.value),
+    Setting("client_tls_close_expired", BOOLEAN,
+            "Close a gRPC connection when its client certificate expires, or when a CA is removed "
+            "from --client-tls-ca. HTTP connections are always closed in these cases.",
+            default="false"),
     Setting("peer_tls_ca", FILE,
             "PEM file with the CA that verifies peer certificates. Enables mutual TLS between "
             "nodes."),
@@ -322,7 +354,10 @@ class ServerConfig:
     rejoin: bool | None
     """Whether an empty node waits to copy its peers' data, instead of starting a new cluster."""
     restore: Path | None
+    grpc_server: GrpcServerKind
     client_tls: TlsFiles | None
+    client_tls_auth: ClientAuth
+    client_tls_close_expired: bool
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
     state_mib: int
@@ -695,7 +730,10 @@ def _build(settings: Values) -> ServerConfig:
         cluster=_value(settings, "cluster") or "",
         rejoin=rejoin,
         restore=_value(settings, "restore"),
-        client_tls=_tls(settings, "client"),
+        grpc_server=_value(settings, "grpc_server"),
+        client_tls=_client_tls(settings),
+        client_tls_auth=_value(settings, "client_tls_auth"),
+        client_tls_close_expired=_value(settings, "client_tls_close_expired"),
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
         state_mib=_value(settings, "state_mib"),
@@ -743,13 +781,54 @@ def _overlap(one: str, two: str) -> bool:
     return len(pair) == 1 or every_6 in pair or (every_4 in pair and ":" not in one + two)
 
 
-def _tls(settings: Values, plane: str) -> TlsFiles | None:
-    paths = {part: settings.get(f"{plane}_tls_{part}") for part in ("ca", "cert", "key")}
+def _client_tls(settings: Values) -> TlsFiles | None:
+    """Return the TLS files for clients, and reject TLS settings that would have no effect."""
+    auth, closes = _value(settings, "client_tls_auth"), _value(settings, "client_tls_close_expired")
+    if auth is ClientAuth.NONE and not settings.get("client_tls_ca"):
+        files = _tls(settings, "client", ("cert", "key"))
+    else:
+        files = _tls(settings, "client")
+    if files is None and (closes or "client_tls_auth" in settings):
+        flag = "--client-tls-close-expired" if closes else "--client-tls-auth"
+        raise ConfigError(
+            f"{flag} has no effect, because this node serves clients without TLS: set "
+            "--client-tls-ca, --client-tls-cert and --client-tls-key, or remove the setting"
+        )
+    if closes and auth is ClientAuth.NONE:
+        raise ConfigError(
+            "--client-tls-close-expired and --client-tls-auth none conflict: clients present no "
+            "certificate that could expire; remove one of the settings"
+        )
+    if _value(settings, "grpc_server") is GrpcServerKind.GRPCIO:
+        _check_grpcio(auth, closes=closes)
+    return files
+
+
+def _check_grpcio(auth: ClientAuth, *, closes: bool) -> None:
+    if auth is ClientAuth.OPTIONAL:
+        raise ConfigError(
+            "--grpc-server grpcio and --client-tls-auth optional conflict: grpcio either requires "
+            "a certificate or does not ask for one; use required or none, or --grpc-server nghttp2"
+        )
+    if closes:
+        raise ConfigError(
+            "--grpc-server grpcio and --client-tls-close-expired conflict: grpcio cannot close a "
+            "single connection; remove the setting, or use --grpc-server nghttp2"
+        )
+
+
+def _tls(
+    settings: Values, plane: str, parts: Sequence[str] = ("ca", "cert", "key")
+) -> TlsFiles | None:
+    """Without a CA among the `parts`, the node checks its certificate against itself."""
+    paths = {part: settings.get(f"{plane}_tls_{part}") for part in parts}
     if not any(paths.values()):
         return None
     for part, path in paths.items():
         if not path:
-            raise ConfigError(f"--{plane}-tls-{part} is missing: TLS needs a CA, a cert and a key")
+            needed = "a CA, a cert and a key" if "ca" in parts else "a cert and a key"
+            raise ConfigError(f"--{plane}-tls-{part} is missing: TLS needs {needed}")
         if not Path(str(path)).is_file():
             raise ConfigError(f"--{plane}-tls-{part}: there is no file {path}")
-    return TlsFiles(ca=str(paths["ca"]), cert=str(paths["cert"]), key=str(paths["key"]))
+    cert = str(paths["cert"])
+    return TlsFiles(ca=str(paths.get("ca", cert)), cert=cert, key=str(paths["key"]))

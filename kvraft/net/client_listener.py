@@ -24,7 +24,7 @@ ACCEPTS: Final = 32
 REVIEW_S: Final = 5.0
 """Interval between checks of the certificates of connected clients."""
 LOG_S: Final = 60.0
-"""Minimum interval between two log messages of a listener about refused connections."""
+"""Minimum interval between two log messages of a listener that have the same cause."""
 
 
 class Retiring(Protocol):
@@ -68,13 +68,15 @@ class ClientListener:
         tls: Certificates | None = None,
         alpn: Sequence[str] = (),
         refused: Callable[[], None] = lambda: None,
+        is_reviewed: Callable[[asyncio.BaseProtocol], bool] = lambda _: True,
     ) -> None:
         """Create a listener that is not open yet.
 
         `use` names the listener in messages, such as "HTTP". `connect` creates the protocol of a
         connection, which must be `Retiring`. `limit` is the maximum number of open connections,
         including those in the TLS handshake, for which a client has `handshake_s` seconds. `alpn`
-        lists the application protocols in order of preference.
+        lists the application protocols in order of preference. A connection whose client
+        certificate is no longer accepted is retired if its protocol `is_reviewed`.
         """
         self._use = use
         self._connect = connect
@@ -83,13 +85,14 @@ class ClientListener:
         self._tls = tls
         self._alpn = tuple(alpn)
         self._refused = refused
+        self._is_reviewed = is_reviewed
         self._listener: Listener | None = None
         self._acceptor: TlsAcceptor | None = None
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
         self._attaching: set[asyncio.Task[None]] = set()
         self._verified: dict[_Socket, _Verified] = {}
-        self._logged_at = -math.inf
+        self._logged_at: dict[str, float] = {}
         self.refusals = 0
         """Number of connections that were closed at once because the limit was reached."""
 
@@ -108,7 +111,9 @@ class ClientListener:
             raise BindError(text) from error
         if self._tls is not None:
             context = partial(self._tls.accepting, self._alpn)
-            self._acceptor = TlsAcceptor(context, self._connect, self._handshake_s, shared_pacer())
+            self._acceptor = TlsAcceptor(
+                context, self._connect, self._handshake_s, shared_pacer(), self._handshake_failed
+            )
             self._reviewing = asyncio.create_task(self._review(self._tls))
         self._listener = Listener(sockets, self._admit, self._failed, batch=ACCEPTS)
         return f"{shown}:{self._listener.port}"
@@ -131,8 +136,10 @@ class ClientListener:
             self.refusals += 1
             self._refused()
             self._warn(
-                f"the limit of {self._limit} connections is reached ({self.refusals} refused since "
-                "the node started); close idle clients, or raise the node's limit on open files"
+                "limit",
+                f"cannot accept connections for {self._use}: the limit of {self._limit} "
+                f"connections is reached ({self.refusals} refused since the node started); close "
+                "idle clients, or raise the node's limit on open files",
             )
             return
         sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
@@ -174,12 +181,19 @@ class ClientListener:
             for sock, shown in list(self._verified.items()):
                 if shown.end < now or not shown.authorities <= authorities:
                     del self._verified[sock]
-                    cast("Retiring", shown.transport.get_protocol()).retire()
+                    if self._is_reviewed(protocol := shown.transport.get_protocol()):
+                        cast("Retiring", protocol).retire()
 
     def _failed(self, error: OSError) -> None:
-        self._warn(str(error.strerror))
+        self._warn("accept", f"cannot accept connections for {self._use}: {error.strerror}")
 
-    def _warn(self, why: str) -> None:
-        if (now := time.monotonic()) - self._logged_at >= LOG_S:
-            self._logged_at = now
-            logger.warning("cannot accept connections for %s: %s", self._use, why)
+    def _handshake_failed(self, host: str, error: ssl.SSLError) -> None:
+        why = str(error.reason)
+        if isinstance(error, ssl.SSLCertVerificationError):
+            why += f" ({error.verify_message})"
+        self._warn(why, f"TLS handshake with {host} failed on the port for {self._use}: {why}")
+
+    def _warn(self, cause: str, text: str) -> None:
+        if (now := time.monotonic()) - self._logged_at.get(cause, -math.inf) >= LOG_S:
+            self._logged_at[cause] = now
+            logger.warning("%s", text)

@@ -51,6 +51,8 @@ class TlsAcceptor:
     handshake_s: float
     """Time allowed for a handshake, excluding the time for which the client waits for the node."""
     pacer: HandshakePacer
+    failed: Callable[[str, ssl.SSLError], None]
+    """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
     handshakes: set["TlsHandshake"] = field(default_factory=set)
     """The connections that have no protocol yet."""
@@ -135,7 +137,9 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._session.do_handshake()
         except ssl.SSLWantReadError:
             self._flush()
-        except ssl.SSLError:
+        except ssl.SSLError as error:
+            host, *_ = self._socket.get_extra_info("peername") or ("an unknown address",)
+            self._acceptor.failed(host, error)
             self._flush()  # the alert
             self._incoming.read()
             self._is_rejected, self._left_s = True, LINGER_S

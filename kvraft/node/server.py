@@ -131,7 +131,11 @@ class Server:
         if config.client_tls is not None:
             with_http = config.http_listen is not None
             self._client_tls = Certificates(
-                config.client_tls, host=host, for_grpc=True, for_http=with_http
+                config.client_tls,
+                host=host,
+                for_grpc=True,
+                for_http=with_http,
+                client_auth=config.client_tls_auth,
             )
         if config.peer_tls is not None:
             self._peer_tls = Certificates(config.peer_tls)

@@ -396,6 +396,11 @@ BAD = [
     (["--rejoin", "--restore", "f"], "--rejoin and --restore"),
     (["--peer-tls-optional"], "--peer-tls-optional needs --peer-tls-ca"),
     (["--client-tls-ca", "f"], "--client-tls-ca: there is no file f|--client-tls-cert is missing"),
+    (["--grpc-server", "h2"], "--grpc-server: expected one of nghttp2, grpcio, got 'h2'"),
+    (["--client-tls-auth", "off"], "--client-tls-auth: expected one of required, optional, none"),
+    (["--client-tls-auth", "none"], "--client-tls-auth has no effect, because .* without TLS"),
+    (["--client-tls-auth", "required"], "--client-tls-auth has no effect, because .* without TLS"),
+    (["--client-tls-close-expired"], "--client-tls-close-expired has no effect, because"),
     (["--state-mib", "0"], "--state-mib: expected 1 to"),
     (["--state-mib", "x"], "--state-mib: expected 1 to .* got 'x'"),
     (["--state-mib", "²"], "--state-mib: expected 1 to .* got '²'"),
@@ -419,6 +424,7 @@ def test_a_bad_setting_is_named(extra, message):
         ("name = ", "is not valid TOML"),
         ("name = “n1”", 'strings need straight quotes: "n1"'),
         (b'name = "M\xfcnchen"', "is not UTF-8: save it as UTF-8"),
+        ("client_tls_auth = false", "--client-tls-auth: expected one of .* got False"),
         ("rejoin = 7", "--rejoin: expected true or false, got 7"),
         ('[peers]\nn1 = "h:1"\nlisten = "h:2"', r"move listen above the line \[peers\]"),
         ('data_dir = ["d"]', r"data_dir takes a single value, got \['d'\]"),
@@ -429,6 +435,42 @@ def test_a_bad_file_is_named(tmp_path, content, message):
     file.write_bytes(content if isinstance(content, bytes) else content.encode())
     with pytest.raises(ConfigError, match=message):
         load([*GOOD, "--config", str(file)], {})
+
+
+@pytest.fixture
+def client_tls(tmp_path):
+    """The flags for the client CA, certificate and key."""
+    for part in ("ca", "cert", "key"):
+        (tmp_path / part).touch()
+    return [f"--client-tls-{part}={tmp_path / part}" for part in ("ca", "cert", "key")]
+
+
+def test_client_certificates_are_required_and_may_expire_by_default(client_tls):
+    config = load([*GOOD, *client_tls], {})
+    assert config.grpc_server == "nghttp2"
+    assert (config.client_tls_auth, config.client_tls_close_expired) == ("required", False)
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--grpc-server grpcio --client-tls-auth optional", "grpcio either requires"),
+        ("--grpc-server grpcio --client-tls-close-expired", "grpcio cannot close"),
+        ("--client-tls-auth none --client-tls-close-expired", "no certificate that could expire"),
+    ],
+)
+def test_tls_settings_that_cannot_be_honoured_are_refused(client_tls, flags, message):
+    with pytest.raises(ConfigError, match=message):
+        load([*GOOD, *client_tls, *flags.split()], {})
+
+
+@pytest.mark.parametrize("server", ["nghttp2", "grpcio"])
+def test_a_client_ca_is_needed_only_to_verify_clients(client_tls, server):
+    flags = [*GOOD, *client_tls[1:], "--grpc-server", server]
+    files = load([*flags, "--client-tls-auth", "none"], {}).client_tls
+    assert files.ca == files.cert
+    with pytest.raises(ConfigError, match="--client-tls-ca is missing"):
+        load(flags, {})
 
 
 def test_tls_needs_files_that_exist(tmp_path):

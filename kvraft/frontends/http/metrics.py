@@ -14,6 +14,7 @@ from kvraft.consensus.interface import PeerStatus, Role
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
+from kvraft.net.client_listener import ClientListener
 from kvraft.replica.contention import Histogram
 
 if TYPE_CHECKING:
@@ -52,12 +53,15 @@ class Buckets(NamedTuple):
 Value = float | Buckets
 Values = Mapping[tuple[str, ...], Value]
 """A metric's value for each combination of label values."""
+Listeners = Mapping[str, ClientListener]
+"""A node's listeners by the value of the `listener` label."""
 
 
 class NodeSample:
     """The node's state at one moment, from which all metrics are computed."""
 
-    def __init__(self, services: Services, http: Sized) -> None:
+    def __init__(self, services: Services, http: Sized, listeners: Listeners) -> None:
+        self._listeners = listeners
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
@@ -75,6 +79,9 @@ class NodeSample:
         """Return a metric's value for each peer, omitting the peers that have no value."""
         found = {(peer.name,): of(peer) for peer in self.consensus.peers}
         return {peer: value for peer, value in found.items() if value is not None}
+
+    def listeners(self, of: Callable[[ClientListener], int]) -> Values:
+        return {(name,): of(listener) for name, listener in self._listeners.items()}
 
     def members(self, names: Sized) -> int | None:
         """Count the given cluster members; return None while the membership is unknown."""
@@ -289,6 +296,21 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "HTTP connections.",
             lambda seen: seen.connections,
             ("protocol",),
+        ),
+        Metric(
+            "listener_connections",
+            GAUGE,
+            "Open TCP connections by `listener`: client, http or metrics. With `--grpc-server "
+            "grpcio`, the client listener is absent.",
+            lambda seen: seen.listeners(lambda listener: listener.connections),
+            ("listener",),
+        ),
+        Metric(
+            "connections_refused_total",
+            COUNTER,
+            "Connections that were closed at once because the `listener` had reached its limit.",
+            lambda seen: seen.listeners(lambda listener: listener.refusals),
+            ("listener",),
         ),
         Metric(
             "malformed_frames_total",
@@ -661,8 +683,9 @@ class Samples:
 class Metrics:
     """Serves a node's metrics and its slow requests over HTTP."""
 
-    def __init__(self, services: Services, http: Sized) -> None:
+    def __init__(self, services: Services, http: Sized, listeners: Listeners) -> None:
         self._services = services
+        self._listeners = listeners
         self._http = http
         self._seen: _Seen | None = None
         self._writer = _Writer()
@@ -677,7 +700,7 @@ class Metrics:
         return await loop.run_in_executor(self._thread, self._writer.write, seen, accept)
 
     def _sample(self) -> Mapping[str, Values]:
-        seen = NodeSample(self._services, self._http)
+        seen = NodeSample(self._services, self._http, self._listeners)
         found: dict[str, Values] = {}
         for metric in METRICS:
             value = metric.read(seen)

@@ -163,8 +163,9 @@ class HttpServer:
         self._connections: set[Connection] = set()
         self._monitoring: set[Connection] = set()
         self._listeners: list[ClientListener] = []
+        self._reported: dict[str, ClientListener] = {}
         self._is_stopping = False
-        metrics = Metrics(services, self._connections)
+        metrics = Metrics(services, self._connections, self._reported)
         rpcs = Rpcs(services)
         watches = Watches(services, rpcs)
         self._rpcs, self._keys = rpcs, Keys(rpcs, watches)
@@ -206,7 +207,12 @@ class HttpServer:
         )
         address = await listener.open(*at)
         self._listeners.append(listener)
+        self.report(use.lower(), listener)
         return address
+
+    def report(self, name: str, listener: ClientListener) -> None:
+        """Include a listener's connections in the metrics, with `name` as their label."""
+        self._reported[name] = listener
 
     async def drain(self, limit_s: float) -> None:
         """Make /readyz fail, and wait up to `limit_s` for clients to leave their connections.

@@ -139,6 +139,9 @@ async def test_connections_are_limited_and_the_log_says_so_once(caplog):
             with pytest.raises((ConnectionError, h11.RemoteProtocolError)):
                 await http.ask("GET", "/livez")
         assert caplog.text.count("for HTTP: the limit of 2 connections is reached") == 1
+        reader, writer = others[0]
+        writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
+        assert b'kvraft_connections_refused_total{listener="http"} 2.0' in await reader.read()
         for _, writer in others:
             await close(writer)
 

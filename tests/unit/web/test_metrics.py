@@ -84,7 +84,7 @@ async def test_all_metrics_exist_from_the_start(http):
     kinds = {family.name: family.type for family in text_string_to_metric_families(text)}
     samples = await scraped(http)
 
-    assert len(METRICS) == 60
+    assert len(METRICS) == 62
     for metric in METRICS:
         name = f"{PREFIX}{metric.name}"
         kind = Kind.GAUGE if metric.kind is Kind.INFO else metric.kind
@@ -153,6 +153,7 @@ async def test_the_numbers_are_those_of_the_node(http):
     assert samples["disk_free_bytes",] == 7 << 30
     assert samples["certificate_expires_timestamp_seconds", "peer"] == ends.timestamp()
     assert samples["connections", "http"] == 1
+    assert samples["listener_connections", "http"] == 1
 
 
 async def test_only_the_leader_reports_lagging_followers(http):
@@ -186,7 +187,7 @@ def steps(http: HttpNode) -> int:
     before = sys.gettrace()
     sys.settrace(trace)
     try:
-        look = NodeSample(http.grpc.services, ())
+        look = NodeSample(http.grpc.services, (), {})
         for metric in METRICS:
             metric.read(look)
     finally:
