@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -33,7 +34,7 @@ from benchmarks import (
 )
 from benchmarks.machine import describe
 from benchmarks.report import Progress, Row, Step, load, save, show
-from benchmarks.sizes import FULL, QUICK, Sizes
+from benchmarks.sizes import FULL, QUICK, Sizes, positive
 from kvraft.cli.admin.local_cluster import ClusterError
 
 Part = Callable[[Progress, Sizes], list[Row]]
@@ -61,11 +62,36 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
         "parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}; default: all"
     )
     parser.add_argument("--quick", action="store_true", help="use tiny sizes, as a smoke test")
+    parser.add_argument(
+        "--rounds",
+        type=positive,
+        metavar="N",
+        help=f"rounds of a comparison; default: {FULL.rounds}",
+    )
+    parser.add_argument(
+        "--case",
+        action="append",
+        default=[],
+        metavar="TEXT",
+        help=f"in {', '.join(side_by_side.CASES)}: run only the cases whose names contain TEXT; "
+        "can be repeated",
+    )
     parser.add_argument("--json", type=Path, default=Path("runs/bench.json"), metavar="FILE")
     options = parser.parse_args(arguments)
     for part in options.parts:
         if part not in PARTS:
             parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
+    options.parts = options.parts or list(PARTS)
+    sizes = QUICK if options.quick else FULL
+    for text in options.case:
+        if not side_by_side.cases_of(options.parts, replace(sizes, case_names=(text,))):
+            names = "; ".join(case.name for case in side_by_side.cases_of(options.parts, sizes))
+            parser.error(f"no case name contains {text!r}; these parts have: {names or 'no cases'}")
+    options.sizes = replace(
+        sizes,
+        rounds=options.rounds or sizes.rounds,
+        case_names=tuple(options.case) or sizes.case_names,
+    )
     return options
 
 
@@ -95,9 +121,9 @@ def main(arguments: list[str] | None = None) -> int:
             return lambda: bars.advance(task)
 
         try:
-            for name, part in _together(options.parts or list(PARTS)):
+            for name, part in _together(options.parts):
                 loads[name] = load()
-                rows += part(progress, QUICK if options.quick else FULL)
+                rows += part(progress, options.sizes)
         except ClusterError as error:
             errors.print(f"benchmarks: {error}", markup=False)
             return 1

@@ -6,15 +6,14 @@ measuring time in seconds, and responds to each with its results as one line of 
 
 import asyncio
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import asdict
 from typing import Any
 
-from benchmarks.contenders import CAS, OWN, RELEASED, contenders
+from benchmarks.contenders import CAS, contenders
 from benchmarks.peers.servers import Servers
 from benchmarks.releases import ROOT
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
@@ -24,7 +23,7 @@ FIRST_CALLER = 1_000_000
 
 
 class ClientProcesses:
-    """Child processes that run compare-and-set on their own keys on request."""
+    """Child processes that run a workload on their own keys on request."""
 
     def __init__(self, processes: Sequence["subprocess.Popen[str]"]) -> None:
         """Wait until every child process has connected and written its key."""
@@ -61,23 +60,23 @@ def added(parts: Sequence[Measured]) -> Measured:
     )
 
 
+def client_processes(
+    kind: str, servers: Servers, count: int
+) -> AbstractContextManager[ClientProcesses]:
+    """Start `count` Python client processes for one kind of store, and kill them on exit."""
+    callers = range(FIRST_CALLER, FIRST_CALLER + count)
+    command = sys.executable, "-m", __name__, kind
+    return started([[*command, str(caller), *servers.endpoints] for caller in callers])
+
+
 @contextmanager
-def client_processes(kind: str, servers: Servers, count: int) -> Iterator[ClientProcesses]:
-    """Start `count` client processes for one kind of store, and kill them on exit."""
-    # a released version on PYTHONPATH takes precedence
-    paths = filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
-    if kind == RELEASED:  # the child runs the released code, which knows its store as OWN
-        kind = OWN
+def started(commands: Sequence[Sequence[str]]) -> Iterator[ClientProcesses]:
+    """Start a client process for each command, and kill the processes on exit."""
     with ExitStack() as stack:
         processes = []
-        for caller in range(FIRST_CALLER, FIRST_CALLER + count):
+        for command in commands:
             process = subprocess.Popen(
-                [sys.executable, "-m", __name__, kind, str(caller), *servers.endpoints],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-                env=environment,
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT
             )
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)

@@ -38,8 +38,11 @@ CAS, READ, UNARY = "CAS", "linearizable read", "CAS by unary calls"
 """Workloads in which all callers share one client."""
 PROCESSES = "CAS in separate processes"
 """The workload in which each caller has its own client process."""
+GO_CAS, GO_READ = "CAS from Go", "linearizable read from Go"
+"""Workloads of one Go process, in which each caller has its own connection."""
+GO = frozenset({GO_CAS, GO_READ})
 RedisClient = type[redis.PipelinedRedis] | type[redis.RedisPy]
-EVERYTHING = frozenset({CAS, READ, UNARY, PROCESSES})
+EVERYTHING = frozenset({CAS, READ, UNARY, PROCESSES}) | GO
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +72,9 @@ class Contender:
 def contenders() -> list[Contender]:
     """Return the installed stores, starting with kvraft."""
     found = [Contender(OWN, _own_servers, partial(_own_client, OWN), EVERYTHING)]
-    if is_in_clone(LAST_RELEASE):  # the released client can run only in a separate process
+    if is_in_clone(LAST_RELEASE):  # this process cannot import the release's Python client
         client = partial(_own_client, RELEASED)
-        found.append(Contender(RELEASED, _released_servers, client, frozenset({PROCESSES})))
+        found.append(Contender(RELEASED, _released_servers, client, GO))
     if binary := etcd.find_etcd():
         found.append(_etcd(binary))
     if script := zookeeper.find_zookeeper():
@@ -105,7 +108,7 @@ def _own_servers() -> Iterator[Servers]:
 
 @contextmanager
 def _released_servers() -> Iterator[Servers]:
-    """Start servers of the last release. Child processes started meanwhile use that release too."""
+    """Start servers of the last release."""
     with (
         tempfile.TemporaryDirectory(prefix="kvraft-release-") as folder,
         patch.dict(os.environ, unpack(Path(folder), LAST_RELEASE)),

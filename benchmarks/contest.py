@@ -7,7 +7,8 @@ from functools import partial
 
 from benchmarks import one_loop
 from benchmarks.client_processes import client_processes
-from benchmarks.contenders import OWN, PROCESSES, Contender, Store
+from benchmarks.contenders import GO, OWN, PROCESSES, Contender, Store
+from benchmarks.go_load import go_client
 from benchmarks.peers.servers import Servers
 from benchmarks.process import Meter
 from benchmarks.report import Row, Step, medians, spread
@@ -27,6 +28,8 @@ class BenchmarkCase:
     """Goals, as pairs of another store's kind and the minimum ratio of kvraft's rate to its
     rate.
     """
+    aims: tuple[tuple[str, float], ...] = ()
+    """Ratios that tuning aims for, in the same form. They are shown, but not required."""
 
     @property
     def name(self) -> str:
@@ -50,9 +53,9 @@ class Contest:
     """The results of each round, by kind of store and benchmark case."""
 
     def run(self, contenders: Sequence[Contender], sizes: Sizes, step: Step) -> None:
-        """Measure every store in every round."""
-        for _ in range(sizes.rounds):
-            for each in contenders:
+        """Measure every store in every round, reversing their order after each round."""
+        for number in range(sizes.rounds):
+            for each in reversed(contenders) if number % 2 else contenders:
                 with each.servers() as servers:
                     one_loop.run(self._round(each, servers, sizes, step))
 
@@ -99,6 +102,7 @@ class Contest:
             "times",
             spread([own["rate"] / peer["rate"] for own, peer in pairs]),
             least={"median": least},
+            aim=dict(case.aims).get(kind),
             workload=case.name,
             servers_us=(medians(ours)["servers_us"], medians(theirs)["servers_us"]),
         )
@@ -108,13 +112,17 @@ async def _run_case(
     case: BenchmarkCase, kind: str, store: Store, servers: Servers, sizes: Sizes
 ) -> Figures:
     what = f"{store.name}, {case.name}"
-    if case.workload == PROCESSES:
-        with client_processes(kind, servers, case.callers) as clients:
-            meter = Meter(servers.pids, store.leader, clients.pids)
-            return await _figures(what, clients.closed_loop, meter, sizes)
-    await store.prepare(range(case.callers))
-    loop = partial(closed_loop, store.operations[case.workload], case.callers)
-    return await _figures(what, loop, Meter(servers.pids, store.leader), sizes)
+    if case.workload in GO:
+        processes = go_client(kind, case.workload, case.callers, servers.endpoints[store.leader])
+    elif case.workload == PROCESSES:
+        processes = client_processes(kind, servers, case.callers)
+    else:
+        await store.prepare(range(case.callers))
+        loop = partial(closed_loop, store.operations[case.workload], case.callers)
+        return await _figures(what, loop, Meter(servers.pids, store.leader), sizes)
+    with processes as clients:
+        meter = Meter(servers.pids, store.leader, clients.pids)
+        return await _figures(what, clients.closed_loop, meter, sizes)
 
 
 async def _figures(

@@ -28,6 +28,11 @@ def unpack(folder: Path, release: str) -> dict[str, str]:
     command = ["git", "archive", "-o", str(archive), RELEASES[release], *sources]
     subprocess.run(command, cwd=ROOT, check=True)
     shutil.unpack_archive(archive, folder)
+    return environment_of(folder)
+
+
+def environment_of(folder: Path) -> dict[str, str]:
+    """Return environment variables that make Python import the sources in `folder`."""
     paths = [str(folder), str(folder / "client"), str(folder / "chaos")]
     # Without PYTHONSAFEPATH, `python -m` would import the code in the current directory instead.
     return {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "PYTHONSAFEPATH": "1"}

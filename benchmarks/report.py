@@ -71,6 +71,8 @@ class Row:
     """In a ratio row: the server CPU time per operation of kvraft and of the other store. CPU time
     is less sensitive to machine load than throughput is.
     """
+    aim: float | None = None
+    """A median beyond the goal that tuning aims for. It does not affect `met`."""
 
     @property
     def met(self) -> bool | None:
@@ -113,6 +115,11 @@ def against(servers_us: Sequence[float]) -> str:
     return f"{' against '.join(map(shown, servers_us))} µs"
 
 
+def beside_goal(aim: float | None) -> str:
+    """Format an aim so that it can follow a goal's verdict."""
+    return "" if aim is None else f" (aim: {shown(aim)})"
+
+
 def show(rows: Sequence[Row]) -> None:
     """Print a table; missed goals are marked."""
     table = Table("figure", "unit", "median", "low", "p95", "high", "n", "goal", title=machine())
@@ -147,7 +154,8 @@ def _goal(row: Row) -> str:
     most = [f"{which} {value:.3g}" for which, value in row.goals.items()]
     least = [f"{which} at least {value:.3g}" for which, value in row.least.items()]
     text = ", ".join(most + least)
-    return f"{text}: met" if row.met else f"[bold red]{text}: MISSED[/bold red]"
+    verdict = f"{text}: met" if row.met else f"[bold red]{text}: MISSED[/bold red]"
+    return verdict + beside_goal(row.aim)
 
 
 def save(

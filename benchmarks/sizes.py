@@ -30,6 +30,8 @@ class Sizes:
     """Benchmark cases with more callers than this limit are skipped."""
     case_processes: int = 16
     """Maximum number of client processes in a benchmark case."""
+    case_names: tuple[str, ...] = ("",)
+    """Only benchmark cases whose names contain one of these texts are run."""
     hot_s: float = 3.0
     locks_s: float = 2.5
     lock_waiters: int = 64
@@ -54,6 +56,13 @@ class Sizes:
     leases_ttl_s: float = 30.0
     leases_periods: int = 2
     """Number of lease renewal periods to measure. Each period is a third of the TTL."""
+
+
+def positive(text: str) -> int:
+    """Parse a count from the command line. Raises ValueError unless it is at least 1."""
+    if (count := int(text)) < 1:
+        raise ValueError(text)
+    return count
 
 
 FULL = Sizes()

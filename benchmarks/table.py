@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.report import DETAILS, SCALE_UNIT, against, shown
+from benchmarks.report import DETAILS, SCALE_UNIT, against, beside_goal, shown
 
 Row = Mapping[str, Any]
 UNITS = {"1/s": " per second", "times": " times"}
@@ -110,7 +110,7 @@ def _promise(row: Row) -> str:
     """Return a ratio with its goal, e.g. "/ etcd 3: 2 (90 against 200 µs), at least 2: met"."""
     what = row["name"].removeprefix(row["workload"]).strip(", ")
     told = f"{what}: {shown(row['spread']['median'])} ({against(row['servers_us'])})"
-    return f"{', '.join([told, *_goals(row)])}: {VERDICTS[row['met']]}"
+    return f"{', '.join([told, *_goals(row)])}: {VERDICTS[row['met']]}{beside_goal(row['aim'])}"
 
 
 def _goals(row: Row) -> Iterable[str]:

@@ -4,23 +4,27 @@ import json
 import os
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
-from benchmarks import table
+from benchmarks import one_loop, table, versus_release
 from benchmarks.__main__ import PARTS, _together, main
-from benchmarks.client_processes import client_processes
-from benchmarks.contenders import RELEASED, contenders
+from benchmarks.contenders import GO_CAS, GO_READ, OWN, RELEASED, contenders
+from benchmarks.go_load import go_client, has_go
+from benchmarks.peers.etcd import EtcdClient
 from benchmarks.releases import LAST_RELEASE, is_in_clone
 from benchmarks.report import Row, spread
 from kvraft.cli.admin import local_cluster
-from kvraft_client import KvraftError
+from kvraft_client import AsyncClient, KvraftError
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
+GO_FIGURES = (
+    {"CAS from Go, 64 callers", "linearizable read from Go, 64 callers"} if has_go() else set()
+)
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},
     "failover": {"failover, kill -9 of the leader", "failover, SIGSTOP of the leader"},
@@ -40,6 +44,13 @@ FIGURES = {
     },
     "reads": {"linearizable read, 1 caller"},
     "unary": {"CAS by unary calls, 64 callers"},
+    "go": GO_FIGURES,
+    "unbatched": {
+        *GO_FIGURES,
+        "CAS by unary calls, 64 callers",
+        "CAS in separate processes, 2 callers",
+        "CAS, 1 caller",
+    },
     "memory-peers": {"a node with 500 keys of 256 B"},
     "snapshots": {
         "longest write, quiet, 1000 keys",
@@ -97,6 +108,8 @@ def measured(part, file):
 
 @pytest.mark.parametrize("part", PARTS)
 def test_each_benchmark_reports_its_figures(part, tmp_path):
+    if not FIGURES[part]:
+        pytest.skip("Go is not installed")
     written = measured(part, tmp_path / "bench.json")
 
     assert written["quick"] is True
@@ -158,7 +171,7 @@ def test_a_store_that_is_not_installed_is_named_and_left_out(tmp_path, monkeypat
 
 
 @pytest.mark.skipif(not is_in_clone(LAST_RELEASE), reason="the release is not in this clone")
-def test_the_last_release_is_measured_with_its_own_servers_and_clients(monkeypatch):
+def test_the_last_release_is_measured_with_its_own_servers(monkeypatch):
     def code_of(pid):
         """Return where the process finds the server's package and the client's."""
         variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
@@ -170,11 +183,46 @@ def test_the_last_release_is_measured_with_its_own_servers_and_clients(monkeypat
     monkeypatch.setattr(local_cluster, "subprocess", subprocess)  # a fork has the present code
     (released,) = (each for each in contenders() if each.kind == RELEASED)
     before = dict(os.environ)
-    with released.servers() as servers, client_processes(RELEASED, servers, 1) as clients:
-        files = code_of(servers.pids[0]) + code_of(clients.pids[0])
+    with released.servers() as servers:
+        files = code_of(servers.pids[0])
 
-    assert ["kvraft-release-" in file for file in files] == [True] * 4
+    assert ["kvraft-release-" in file for file in files] == [True] * 2
     assert dict(os.environ) == before
+
+
+@pytest.mark.skipif(not is_in_clone(LAST_RELEASE), reason="the release is not in this clone")
+def test_a_part_is_compared_with_the_last_release(capsys):
+    status = versus_release.main(["memory", "--quick", "--rounds", "1"])
+
+    told = capsys.readouterr().out
+    lines = [[cell.strip() for cell in line.split("│")[1:-1]] for line in told.splitlines()]
+    rows = {cells[0]: cells for cells in lines if cells}
+    assert rows.keys() == FIGURES["memory"]
+    _, unit, own, released, ratio, *_ = rows["resident, no keys"]
+    assert unit == "MiB"
+    assert float(ratio.split()[0]) == pytest.approx(float(own) / float(released), abs=0.02)
+    assert status == ("WORSE" in told)
+
+
+@pytest.mark.skipif(not has_go(), reason="Go is not installed")
+@pytest.mark.parametrize("kind", [OWN, "etcd"])
+def test_the_go_client_checks_each_reply(kind, capfd):
+    contender = next((each for each in contenders() if each.kind == kind), None)
+    if contender is None:
+        pytest.skip(f"{kind} is not installed")
+
+    async def run(servers):
+        client_type = AsyncClient if kind == OWN else EtcdClient
+        async with contender.client(servers) as store, client_type(servers.endpoints) as other:
+            for workload, problem in (GO_CAS, "conflict on"), (GO_READ, "value of"):
+                with go_client(kind, workload, 2, servers.endpoints[store.leader]) as client:
+                    await other.put(b"go/00000000001", b"from another writer")
+                    with pytest.raises(RuntimeError, match="exited early"):
+                        await client.closed_loop(2.0, warm_s=0.0, at_edge=lambda: None)
+                assert f"unexpected {problem} go/00000000001" in capfd.readouterr().err
+
+    with closing(one_loop), contender.servers() as servers:
+        one_loop.run(run(servers))
 
 
 def test_an_unknown_part_is_one_clear_line():

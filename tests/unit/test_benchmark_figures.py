@@ -5,13 +5,15 @@ import os
 import subprocess
 import sys
 import time
-from dataclasses import asdict
+from contextlib import nullcontext
+from dataclasses import asdict, replace
 
 import pytest
 
 from benchmarks import __main__ as command
-from benchmarks import machine, memory_peers, one_loop
+from benchmarks import machine, memory_peers, one_loop, side_by_side, versus_release
 from benchmarks.client_processes import added
+from benchmarks.contenders import Contender, Store
 from benchmarks.contest import BenchmarkCase, Contest
 from benchmarks.peers.redis import PipelinedRedis
 from benchmarks.process import Meter, memory_mib, with_children
@@ -70,6 +72,108 @@ def test_processor_time_is_printed_beside_a_ratio(capsys, monkeypatch):
     show(contest([figures(3_000.0)], [figures(1_000.0)]).rows())
 
     assert "CAS, 16 callers / etcd 3 (200 against 600 µs)" in capsys.readouterr().out
+
+
+def test_an_aim_is_shown_but_not_required(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    case = replace(CASE, aims=(("etcd", 4.0),))
+    found = Contest([case], {"kvraft": "kvraft", "etcd": "etcd 3"})
+    found.figures["kvraft", case], found.figures["etcd", case] = [figures(3.0)], [figures(1.0)]
+    show(found.rows())
+
+    assert "at least 2: met (aim: 4)" in capsys.readouterr().out
+    assert "at least 2: met (aim: 4)" in markdown(content(found.rows()))
+
+
+@pytest.fixture
+def started(monkeypatch):
+    """Replace the stores and the measurement; return the store and the case of each measurement."""
+    found = []
+
+    async def run_case(case, kind, *_):
+        found.append((kind, case.name))
+        return figures(1.0)
+
+    def contender(kind):
+        does = frozenset(case.workload for case in side_by_side.CASES["unbatched"])
+        return Contender(kind, nullcontext, lambda _: nullcontext(Store(kind, 0, None, {})), does)
+
+    stores = list(map(contender, ("kvraft", "etcd", "Redis")))
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)  # `main` removes it
+    monkeypatch.setattr(side_by_side, "contenders", lambda: stores)
+    monkeypatch.setattr("benchmarks.contest._run_case", run_case)
+    return found
+
+
+def test_selected_cases_run_beside_etcd_in_alternating_order(started, tmp_path):
+    options = ["--rounds", "2", "--case", "1 caller", "--json", str(tmp_path / "bench.json")]
+
+    assert command.main(["unbatched", *options]) == 0
+    assert started == [(kind, "CAS, 1 caller") for kind in ("kvraft", "etcd", "etcd", "kvraft")]
+
+
+def test_a_case_of_two_parts_runs_once_and_a_missing_go_is_named(
+    started, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    options = ["--rounds", "1", "--json", str(tmp_path / "bench.json")]
+
+    assert command.main(["go", "unary", "unbatched", *options]) == 0
+    assert [case for kind, case in started if kind == "Redis"] == [
+        "CAS by unary calls, 64 callers",
+        "CAS in separate processes, 16 callers",
+        "CAS, 1 caller",
+    ]
+    assert "skipping the Go client: `go` is not on the PATH" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--case", "Go"], "no case name contains 'Go'; these parts have: CAS by unary calls"),
+        (["--rounds", "0"], "invalid positive value: '0'"),
+    ],
+)
+def test_options_that_select_nothing_are_refused(options, message, capsys):
+    with pytest.raises(SystemExit):
+        command.main(["unary", *options])
+
+    assert message in capsys.readouterr().err
+
+
+def rounds_of(name, unit, values, **more):
+    return [[asdict(Row(name, unit, spread([each]), **more))] for each in values]
+
+
+@pytest.mark.parametrize(
+    ("unit", "least", "own", "worse"),
+    [
+        ("1/s", {}, 89, True),
+        ("1/s", {}, 91, False),
+        ("1/s", {}, 200, False),
+        ("MiB", {}, 111, True),
+        ("MiB", {}, 109, False),
+        ("MiB", {}, 50, False),
+        ("leases", {"low": 100}, 50, True),
+    ],
+)
+def test_a_figure_may_be_a_tenth_worse_than_in_the_release(unit, least, own, worse):
+    ours = rounds_of("name", unit, [own, 2 * own, 1], least=least)
+
+    (found,) = versus_release.compare(ours, rounds_of("old name", unit, [100, 200, 100]))
+
+    assert (found.name, found.ratio.median, found.is_worse) == ("name", own / 100, worse)
+
+
+def test_processor_time_is_compared_with_the_release():
+    ours = rounds_of("CAS", "1/s", [2_000], details=figures(2_000))
+    theirs = rounds_of("CAS", "1/s", [1_000], details=figures(1_000))
+
+    (found,) = versus_release.compare(ours, theirs)
+
+    assert found.costs == {"leader_us": 1.0, "servers_us": 0.5, "client_us": 1.0}
+    with pytest.raises(ValueError, match="longer"):
+        versus_release.compare(ours, [theirs[0] * 2])
 
 
 def test_client_processes_count_together():

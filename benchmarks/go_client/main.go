@@ -1,0 +1,138 @@
+// Command go_client drives kvraft or etcd with grpc-go. Each caller has its own connection and its
+// own key, and always has one unary call in flight.
+//
+//	go_client kvraft|etcd cas|read CALLERS HOST:PORT
+//
+// The program follows the protocol of client_processes.py: it prints a line when it is ready, reads
+// lines with a warm-up time and a measuring time in seconds, and responds to each with one line of
+// JSON. A failed call, a failed comparison or a wrong value ends the program with status 1.
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+)
+
+const usage = "usage: go_client kvraft|etcd cas|read CALLERS HOST:PORT"
+
+// padding extends a counter of 16 digits to the value size of the Python callers, 256 bytes.
+var padding = bytes.Repeat([]byte("v"), 240)
+
+var workloads = map[string]func(*caller){"cas": (*caller).compareAndSet, "read": (*caller).read}
+
+// A caller is the only writer of its key, so it knows the key's value and revision.
+type caller struct {
+	store      store
+	connection *grpc.ClientConn
+	key, value []byte
+	revision   uint64
+	writes     int
+}
+
+func newCaller(store store, endpoint string, number int) *caller {
+	connection, err := grpc.NewClient(
+		"passthrough:///"+endpoint,
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithNoProxy(),
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	c := &caller{store: store, connection: connection, key: fmt.Appendf(nil, "go/%011d", number)}
+	c.nextValue()
+	c.revision = store.put(connection, c.key, c.value)
+	return c
+}
+
+func (c *caller) nextValue() {
+	c.writes++
+	c.value = fmt.Appendf(nil, "%016d%s", c.writes, padding)
+}
+
+func (c *caller) compareAndSet() {
+	c.nextValue()
+	revision, succeeded := c.store.compareAndSet(c.connection, c.key, c.value, c.revision)
+	if !succeeded || revision <= c.revision {
+		log.Fatalf("unexpected conflict on %s, which has only one writer", c.key)
+	}
+	c.revision = revision
+}
+
+func (c *caller) read() {
+	if !bytes.Equal(c.store.get(c.connection, c.key), c.value) {
+		log.Fatalf("unexpected value of %s, which has only one writer", c.key)
+	}
+}
+
+// measure returns the latencies, in milliseconds, of the operations that finish after the warm-up
+// and within the measuring time.
+func measure(callers []*caller, operation func(*caller), warmUp, duration time.Duration) []float64 {
+	begin := time.Now().Add(warmUp)
+	end := begin.Add(duration)
+	latencies := make([][]float64, len(callers))
+	var running sync.WaitGroup
+	for number, c := range callers {
+		running.Go(func() {
+			for sent := time.Now(); sent.Before(end); {
+				operation(c)
+				done := time.Now()
+				if done.After(begin) && done.Before(end) {
+					latencies[number] = append(latencies[number], done.Sub(sent).Seconds()*1e3)
+				}
+				sent = done
+			}
+		})
+	}
+	running.Wait()
+	return append([]float64{}, slices.Concat(latencies...)...) // JSON would show nil as null
+}
+
+func seconds(count float64) time.Duration {
+	return time.Duration(count * float64(time.Second))
+}
+
+func respond(message any) {
+	if err := json.NewEncoder(os.Stdout).Encode(message); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+	log.SetFlags(0)
+	log.SetPrefix("go_client: ")
+	if len(os.Args) != 5 {
+		log.Fatal(usage)
+	}
+	store, operation := stores[os.Args[1]], workloads[os.Args[2]]
+	count, err := strconv.Atoi(os.Args[3])
+	if store == nil || operation == nil || err != nil || count < 1 {
+		log.Fatal(usage)
+	}
+	callers := make([]*caller, count)
+	for number := range callers {
+		callers[number] = newCaller(store, os.Args[4], number)
+	}
+	respond("ready")
+	for {
+		var warmUp, duration float64
+		if _, err := fmt.Scanln(&warmUp, &duration); errors.Is(err, io.EOF) {
+			return
+		} else if err != nil {
+			log.Fatalf("cannot read the warm-up time and the measuring time: %v", err)
+		}
+		latencies := measure(callers, operation, seconds(warmUp), seconds(duration))
+		respond(map[string]any{"seconds": duration, "took_ms": latencies})
+	}
+}

@@ -1,0 +1,44 @@
+"""Builds and starts the Go client in `go_client/`.
+
+A Python client saturates before etcd does, so only a faster client shows a server's own limit.
+"""
+
+import shutil
+import subprocess
+import tempfile
+from contextlib import AbstractContextManager
+from functools import cache
+from pathlib import Path
+
+from benchmarks.client_processes import ClientProcesses, started
+from benchmarks.contenders import GO_CAS, GO_READ
+from benchmarks.releases import ROOT
+
+SOURCES = ROOT / "benchmarks" / "go_client"
+PROGRAM = ROOT / "build" / "go_client"
+WORKLOADS = {GO_CAS: "cas", GO_READ: "read"}
+"""The program's argument for each workload."""
+
+
+def has_go() -> bool:
+    """Return whether the Go toolchain is on the PATH."""
+    return shutil.which("go") is not None
+
+
+@cache
+def build() -> Path:
+    """Build the Go client once per process, and return its path."""
+    PROGRAM.parent.mkdir(exist_ok=True)
+    # Another run may be executing the previous build, so replace the file atomically.
+    with tempfile.TemporaryDirectory(dir=PROGRAM.parent) as folder:
+        built = Path(folder) / PROGRAM.name
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", built], cwd=SOURCES, check=True)
+        return built.replace(PROGRAM)
+
+
+def go_client(
+    kind: str, workload: str, callers: int, endpoint: str
+) -> AbstractContextManager[ClientProcesses]:
+    """Start one Go process in which each caller has its own connection to `endpoint`."""
+    store = kind.split(maxsplit=1)[0]  # a release has the same API as this checkout
+    return started([[str(build()), store, WORKLOADS[workload], str(callers), endpoint]])
