@@ -22,8 +22,8 @@ from kvraft.v1 import kv_pb2
 R = TypeVar("R", bound=Result)
 
 # -- Calls: the work for the node, and the function that writes the response
-# A call object describes the read or write that one request asks for. A unary handler executes the
-# call and awaits the result. A pipeline stream executes the same call, but gets a callback.
+# A call object describes the read or write that one request asks for. Unary calls and pipeline
+# streams execute the same call objects.
 
 
 Into = TypeVar("Into")
@@ -72,7 +72,6 @@ UnaryCall = CommandCall[Into] | ReadCall[Into] | SlicedRead[Into]
 
 
 T = TypeVar("T")
-Given = TypeVar("Given")
 Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
 
@@ -169,20 +168,10 @@ class OpenStreams:
             stream.stop(reason)
 
 
-def answering(
-    begin: Callable[[Any, Given], UnaryCall[Into]], response_type: type[Into]
-) -> Callable[[Any, Given, RequestContext], Awaitable[Into]]:
-    """Turn a method that only describes a read or write into a handler that executes it."""
+class Answering(NamedTuple):
+    """Declares a unary method that is one read or write. `describe` is the service's method that
+    converts a request into a call.
+    """
 
-    async def handle(service: Any, request: Given, context: RequestContext) -> Into:
-        calls: Calls = service.calls
-        work, response = begin(service, request), response_type()
-        if isinstance(work, CommandCall):
-            work.write(response, await calls.submit(context, work.command))
-            return response
-        write = partial(work.write, response)
-        while await calls.gateway.view(context, write, work.options) is False:  # noqa: ASYNC110
-            await asyncio.sleep(0)  # let other tasks run between the parts of a long read
-        return response
-
-    return handle
+    describe: Callable[[Any, Any], UnaryCall[Any]]
+    response_type: type

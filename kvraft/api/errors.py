@@ -22,6 +22,7 @@ ERROR_INFO_URL: Final = "type.googleapis.com/google.rpc.ErrorInfo"
 class StatusCode(IntEnum):
     """The values of `google.rpc.Code` that errors use."""
 
+    UNKNOWN = 2
     INVALID_ARGUMENT = 3
     DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
@@ -30,6 +31,8 @@ class StatusCode(IntEnum):
     FAILED_PRECONDITION = 9
     ABORTED = 10
     OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
     UNAVAILABLE = 14
     DATA_LOSS = 15
 

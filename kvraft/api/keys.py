@@ -6,12 +6,12 @@ from itertools import count, islice
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.calls import (
+    Answering,
     Calls,
     CommandCall,
     ReadCall,
     SlicedRead,
     UnaryCall,
-    answering,
 )
 from kvraft.api.errors import CallError, invalid, require
 from kvraft.api.requests import (
@@ -456,13 +456,13 @@ class KeyValueService:
             response.ClearField("unmet")
             fill_txn(response, bounded(result, 0), self._reply_bytes)
 
-    Get = answering(get, kv_pb2.GetResponse)
-    List = answering(list, kv_pb2.ListResponse)  # noqa: A003 - the method above
-    Put = answering(put, kv_pb2.PutResponse)
-    Delete = answering(delete, kv_pb2.DeleteResponse)
-    CompareAndSet = answering(compare_and_set, kv_pb2.CompareAndSetResponse)
-    Update = answering(update, kv_pb2.UpdateResponse)
-    Txn = answering(txn, kv_pb2.TxnResponse)
+    Get = Answering(get, kv_pb2.GetResponse)
+    List = Answering(list, kv_pb2.ListResponse)  # noqa: A003 - the method above
+    Put = Answering(put, kv_pb2.PutResponse)
+    Delete = Answering(delete, kv_pb2.DeleteResponse)
+    CompareAndSet = Answering(compare_and_set, kv_pb2.CompareAndSetResponse)
+    Update = Answering(update, kv_pb2.UpdateResponse)
+    Txn = Answering(txn, kv_pb2.TxnResponse)
 
 
 def _add_entries(response: kv_pb2.ListResponse, entries: Iterable[KeyValue]) -> None:

@@ -7,12 +7,12 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from kvraft.api.calls import (
+    Answering,
     Calls,
     CommandCall,
     OpenStreams,
     ReadCall,
     Send,
-    answering,
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, require
@@ -171,10 +171,10 @@ class LeaseService:
     def _write_revoke(self, response: lease_pb2.RevokeResponse, answer: Answer | Denied) -> None:
         response.deleted = self.calls.result_of(response.header, answer, RevokeResult).deleted
 
-    Grant = answering(grant, lease_pb2.GrantResponse)
-    Revoke = answering(revoke, lease_pb2.RevokeResponse)
-    Describe = answering(describe, lease_pb2.DescribeResponse)
-    List = answering(list, lease_pb2.LeaseServiceListResponse)  # noqa: A003 - the method above
+    Grant = Answering(grant, lease_pb2.GrantResponse)
+    Revoke = Answering(revoke, lease_pb2.RevokeResponse)
+    Describe = Answering(describe, lease_pb2.DescribeResponse)
+    List = Answering(list, lease_pb2.LeaseServiceListResponse)  # noqa: A003 - the method above
 
     async def KeepAlive(
         self,

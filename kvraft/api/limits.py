@@ -102,21 +102,33 @@ class ServiceLimits:
     streams: int = 4_096
     """Maximum number of concurrent gRPC calls on a connection. Further calls wait in the client."""
     calls: int = 20_000
-    """Maximum number of concurrent unary calls on a node. Further calls fail with OVERLOAD. The
-    limit is checked when gRPC accepts a call, and again when its request has arrived.
+    """Maximum number of concurrent unary calls on a node, and of concurrent streams. Further calls
+    fail with OVERLOAD.
     """
-    accepts: int = 16
-    """Number of calls of each unary gRPC method that a node can accept per event loop iteration.
-    Higher values improve batching. With 64 clients, a setting of 1 gave two or three commands per
-    log entry, and settings from 8 to 64 gave about 18.
+    buffer_bytes: int = 256 << 20
+    """Memory budget for unfinished requests and unread responses, across all connections. Above the
+    budget, a node ends the calls that have stalled longest. A node with little memory lowers this
+    limit. grpcio's server has no such budget.
+    """
+    header_bytes: int = 32 << 10
+    """Maximum size of a gRPC call's metadata. A node closes a connection that exceeds the limit."""
+    stream_window_bytes: int = 1 << 20
+    """Amount of data that a gRPC client may send on a stream while the node is not reading it."""
+    frontend_slice_ms: float = 20.0
+    """Maximum time per event loop iteration for parsing gRPC requests, and for sending responses.
+    The remaining connections take turns in later iterations, so that heartbeats are not delayed.
     """
     keepalive_ms: int = 10_000
     """A node pings a gRPC connection after it has been idle for this long."""
     keepalive_timeout_ms: int = 7_000
     """A node closes a gRPC connection if the client does not answer a ping within this time."""
     client_ping_min_ms: int = 2_000
-    """Minimum interval between a gRPC client's pings. kvraft's clients ping every 4 s, so gRPC's
-    default of 5 minutes would disconnect them.
+    """Minimum interval between a client's pings that grpcio's server accepts. kvraft's clients ping
+    every 4 s, so gRPC's default of 5 minutes would disconnect them.
     """
     handshake_ms: int = 10_000
     """Time allowed for the TLS and HTTP/2 handshakes of a new gRPC connection."""
+
+    def all_calls(self) -> int:
+        """Return the limit on all open gRPC calls, including those without a request yet."""
+        return 2 * self.calls

@@ -5,11 +5,11 @@ from typing import Any, Final, cast
 
 from kvraft.api.calls import (
     AcquireCall,
+    Answering,
     Calls,
     CommandCall,
     ReadCall,
     Send,
-    answering,
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import require
@@ -204,11 +204,11 @@ class LockService:
     def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
         response.released = self.calls.result_of(response.header, answer, ReleaseResult).released
 
-    Confirm = answering(confirm, lock_pb2.ConfirmResponse)
-    Release = answering(release, lock_pb2.ReleaseResponse)
-    CheckFence = answering(check_fence, lock_pb2.CheckFenceResponse)
-    Describe = answering(describe, lock_pb2.LockServiceDescribeResponse)
-    List = answering(list, lock_pb2.LockServiceListResponse)  # noqa: A003 - the method above
+    Confirm = Answering(confirm, lock_pb2.ConfirmResponse)
+    Release = Answering(release, lock_pb2.ReleaseResponse)
+    CheckFence = Answering(check_fence, lock_pb2.CheckFenceResponse)
+    Describe = Answering(describe, lock_pb2.LockServiceDescribeResponse)
+    List = Answering(list, lock_pb2.LockServiceListResponse)  # noqa: A003 - the method above
 
     async def Acquire(
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]

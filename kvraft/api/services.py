@@ -6,6 +6,7 @@ which each frontend translates into its own protocol.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.descriptor import MethodDescriptor
@@ -13,7 +14,8 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.backups import Backups
-from kvraft.api.calls import Calls
+from kvraft.api.buffers import BufferBudget
+from kvraft.api.calls import Answering, Calls
 from kvraft.api.cluster import ClusterService, HostStatus
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
@@ -27,6 +29,7 @@ from kvraft.api.pipeline import Pipelines
 from kvraft.api.requests import Unreadable
 from kvraft.api.sessions import SessionService
 from kvraft.api.traffic import Traffic
+from kvraft.api.unary import CallCounter, DataMethod, counted
 from kvraft.api.watches import WatchService
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
@@ -46,13 +49,24 @@ SERVICES: Final = {
 class Method:
     """One method of the API: its handler, and the encoding of its messages."""
 
-    def __init__(self, descriptor: MethodDescriptor, handler: Handler) -> None:
+    def __init__(
+        self,
+        descriptor: MethodDescriptor,
+        handler: Handler,
+        *,
+        data: DataMethod | None = None,
+        is_encoded: bool = False,
+    ) -> None:
+        """`is_encoded` means that the handler's responses are already bytes."""
         self.handler = handler
+        self.data = data
+        """Set if the method is one read or write, which a frontend can execute without a task."""
+        self.checks_cluster = True
+        """Whether a call fails if it names another cluster."""
         self.request: Any = GetMessageClass(descriptor.input_type)
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
         response = GetMessageClass(descriptor.output_type)
-        is_encoded = response is watch_pb2.WatchResponse  # watch responses are already encoded
         self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
 
     def decode(self, data: bytes) -> Any:
@@ -97,8 +111,9 @@ class Services:
         self.host_status = host_status or HostStatus()
         self.gateway, self.traffic = Gateway(node, limits), Traffic(node)
         self.health = Health(node, limits)
-        self.unary_calls = 0
-        """Number of unary calls that are being handled."""
+        self.buffers = BufferBudget(limits.buffer_bytes, node.now)
+        self.unary_calls = CallCounter("calls", limits)
+        self._streams = CallCounter("streams", limits)
         calls = Calls(self.gateway, requests or RequestLimits(), limits)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
@@ -110,38 +125,33 @@ class Services:
         own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
             f"/{name}/{method.name}": self._method(
-                method, own.get(method.name) or getattr(service, method.name)
+                method, service, own.get(method.name) or getattr(service, method.name)
             )
             for (name, descriptor), service in zip(SERVICES.items(), services, strict=True)
             for method in descriptor.methods
         }
         """All methods, by their gRPC path."""
 
-    def _method(self, descriptor: MethodDescriptor, handler: Handler) -> Method:
-        """Wrap a handler to reject undecodable requests, and to count and limit unary calls."""
-
-        async def unary(request: Any, context: RequestContext) -> Any:
-            self.unary_calls += 1
-            try:
-                with self.traffic.unary(request):
-                    if self.unary_calls > self.limits.calls:
-                        raise self.too_many_calls()
-                    if isinstance(request, Unreadable):
-                        raise request.error()
-                    return await handler(request, context)
-            finally:
-                self.unary_calls -= 1
+    def _method(
+        self, descriptor: MethodDescriptor, service: object, handler: Handler | Answering
+    ) -> Method:
+        """Wrap a handler to reject undecodable requests, and to count and limit calls."""
+        traffic, counter = self.traffic, self.unary_calls
+        if isinstance(handler, Answering):
+            describe = partial(handler.describe, service)
+            data = DataMethod(describe, handler.response_type, self.gateway, traffic, counter)
+            return Method(descriptor, data.handle, data=data)
+        if not descriptor.server_streaming:
+            return Method(descriptor, counted(handler, traffic, counter))
 
         async def stream(request: Any, context: RequestContext, send: Handler) -> None:
-            if isinstance(request, Unreadable):
-                raise request.error()
-            await handler(request, context, send)
+            try:
+                self._streams.admit(request)
+                await handler(request, context, send)
+            finally:
+                self._streams.count -= 1
 
-        return Method(descriptor, stream if descriptor.server_streaming else unary)
-
-    def too_many_calls(self) -> CallError:
-        text = f"more than {self.limits.calls} calls are in progress on this node"
-        return CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self.limits.calls)
+        return Method(descriptor, stream, is_encoded=isinstance(service, WatchService))
 
     def figures(self) -> Figures:
         """Return the node's statistics for metrics. The cost does not grow with the store."""

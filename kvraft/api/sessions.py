@@ -1,6 +1,6 @@
 """SessionService: client sessions, and queries for the final outcome of a mutation."""
 
-from kvraft.api.calls import Calls, CommandCall, answering
+from kvraft.api.calls import Answering, Calls, CommandCall
 from kvraft.api.errors import invalid, refused_error
 from kvraft.api.keys import (
     fill_cas,
@@ -71,9 +71,9 @@ class SessionService:
             response.reply_omitted = resolved.omitted
             fill_reply(response, resolved.result, self.calls.limits.reply_bytes)
 
-    Open = answering(open, session_pb2.OpenResponse)  # noqa: A003 - the method above
-    Close = answering(close, session_pb2.CloseResponse)
-    Resolve = answering(resolve, session_pb2.ResolveResponse)
+    Open = Answering(open, session_pb2.OpenResponse)  # noqa: A003 - the method above
+    Close = Answering(close, session_pb2.CloseResponse)
+    Resolve = Answering(resolve, session_pb2.ResolveResponse)
 
 
 def fill_reply(  # noqa: C901, PLR0912 - one case for each result

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from types import TracebackType
-from typing import Any, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from google.protobuf.message_factory import GetMessageClass
 
@@ -164,11 +164,7 @@ class Timed:
         end = OK
         if error is not None:
             end = end_of(error) if isinstance(error, CallError) else UNANSWERED
-        self._method.ends[end] += 1
-        now = self._traffic.now()
-        self._method.seconds.add(now - self._began)
-        if now - self._began >= SLOW_S:
-            self._traffic.slow.add(self._method.name, self._began, now, self._log_index())
+        self._traffic.finished(self._method, self._began, end, self._log_index())
 
     def _log_index(self) -> int | None:
         answer = self.answer
@@ -206,5 +202,16 @@ class Traffic:
         """Count a request that was rejected before it was decoded."""
         self._unread.ends[end_of(error)] += 1
 
-    def unary(self, request: Any) -> Timed:
-        return Timed(self, self._by_request.get(type(request), self._unread))
+    def method_of(self, request: object) -> Method:
+        return self._by_request.get(type(request), self._unread)
+
+    def unary(self, request: object) -> Timed:
+        return Timed(self, self.method_of(request))
+
+    def finished(self, method: Method, began: float, end: str, index: int | None) -> None:
+        """Count a unary request. `index` is the log index of a write, as for `SlowLog.add`."""
+        now = self.now()
+        method.ends[end] += 1
+        method.seconds.add(now - began)
+        if now - began >= SLOW_S:
+            self.slow.add(method.name, began, now, index)

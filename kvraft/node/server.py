@@ -37,7 +37,7 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, metadata_of
 from kvraft.datadir.salvage import members_with_data
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError
@@ -46,7 +46,6 @@ from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.node.file_system import volatile_storage
-from kvraft.node.grpc_polling import is_slow
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import limits_within, log_tail_bytes
@@ -94,7 +93,6 @@ ONLY_COPY = (
     "no other node has this data: --restore a backup into a new directory; `kvraft snapshot save "
     "--data-dir` may still be able to make one"
 )
-SLOW_GRPC = "grpcio %s gives a lower throughput than the tested versions 1.84 and 1.85"
 CANNOT_START = (
     StorageError,
     BindError,
@@ -164,7 +162,7 @@ class Server:
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
         )
-        service = GrpcServer(services, str(listen), self._client_tls)
+        service = Nghttp2Server(services, str(listen), self._client_tls)
         self._engine.start()
         self._on_loaded()
         gc.collect()  # collect startup garbage now, because `gc.freeze` would keep it forever
@@ -180,8 +178,6 @@ class Server:
         await service.start()
         http = await self._serve_http(services)
         logger.info("serving clients on %s, %s", service.address, peers)
-        if is_slow(grpc_version := version("grpcio")):
-            logger.info(SLOW_GRPC, grpc_version)
         watches = (self._certificates, self._settings, self._served)
         monitoring = [asyncio.create_task(each.run()) for each in watches]
         await self._stop.wait()
@@ -337,7 +333,7 @@ class Server:
         if ends_the_node(error):
             self._driver.fatal(f"{type(error).__name__}: {error}")
 
-    async def _shut_down(self, service: GrpcServer, http: "HttpServer | None") -> None:
+    async def _shut_down(self, service: Nghttp2Server, http: "HttpServer | None") -> None:
         """Reject new requests, transfer leadership, finish the requests in flight, and exit."""
         logger.info("stopping: draining")
         if http is not None:

@@ -16,7 +16,7 @@ from service_wire import Wire
 
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -36,7 +36,7 @@ METHODS = [
 async def wire() -> AsyncIterator[Wire]:
     node = ScriptedNode()
     node.form()
-    server = GrpcServer(Services(node), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node), "127.0.0.1:0")
     await server.start()
     # A node stops on what nobody caught, so no stranger may bring that about.
     uncaught: list[str] = []

@@ -17,8 +17,6 @@ import sys
 from functools import cache
 from pathlib import Path
 
-from kvraft.node.grpc_polling import choose_polling
-
 PR_SET_CHILD_SUBREAPER = 36
 """From <linux/prctl.h>: the process becomes the parent of its orphaned descendants."""
 ROOM = 4_000
@@ -66,8 +64,7 @@ def _ignored():
 
 def _fork_on_request():
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # inherited; each node is told its own
-    choose_polling()
-    import kvraft.node.server  # noqa: F401, PLC0415 - the choice comes first
+    import kvraft.node.server  # noqa: F401, PLC0415 - only the forking process needs it
 
     gc.freeze()
     with socket.socket(fileno=os.dup(0)) as requests:

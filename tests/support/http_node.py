@@ -10,7 +10,7 @@ from service_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.services import Services
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.frontends.http.server import HttpServer
 
@@ -100,7 +100,7 @@ async def serving(
     if node is None:
         node = ScriptedNode()
         node.form()
-    grpc = GrpcServer(Services(node, limits=LIGHT), "127.0.0.1:0")
+    grpc = Nghttp2Server(Services(node, limits=LIGHT), "127.0.0.1:0")
     await grpc.start()
     http = HttpServer(grpc.services, names, limits)
     address = await http.start("127.0.0.1", 0, tls)

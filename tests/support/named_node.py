@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from service_node import LIGHT, ScriptedNode
 
 from kvraft.api.services import Services
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 
 
 class NamedNodes:
@@ -30,7 +30,7 @@ class NamedNodes:
         node = ScriptedNode()
         node.form()
         node.machine.cluster_id, node.cluster_name = cluster_id, cluster_name
-        server = GrpcServer(Services(node, limits=LIGHT), "127.0.0.1:0")
+        server = Nghttp2Server(Services(node, limits=LIGHT), "127.0.0.1:0")
         await server.start()
         self._servers.append(server)
         node.endpoint = server.address

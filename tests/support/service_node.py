@@ -23,9 +23,8 @@ from kvraft.replica.watches import WatchHub
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234
-LIGHT = ServiceLimits(accepts=1, pipeline_slice_ms=float("inf"))
-"""For servers of one test: as many tasks as a node starts cost more than most tests, and a busy
-machine must not cut a message into slices."""
+LIGHT = ServiceLimits(pipeline_slice_ms=float("inf"))
+"""For servers of one test: a busy machine must not cut a message into slices."""
 
 
 class BytesBackup:

@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 from service_node import ScriptedNode
 
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import (
     cluster_pb2_grpc,
     error_pb2,
@@ -26,7 +26,7 @@ class Wire:
     """A server, a channel to it, and its stubs."""
 
     node: ScriptedNode
-    server: GrpcServer
+    server: Nghttp2Server
     channel: grpc.aio.Channel
 
     def __post_init__(self) -> None:

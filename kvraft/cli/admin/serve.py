@@ -19,7 +19,6 @@ def main(arguments: Sequence[str]) -> int:
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # ignored under `nohup`
         signal.signal(signal.SIGHUP, _stop_before_serving)
     from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls  # noqa: PLC0415
-    from kvraft.node.grpc_polling import choose_polling  # noqa: PLC0415
 
     try:
         config = load(arguments)
@@ -27,7 +26,6 @@ def main(arguments: Sequence[str]) -> int:
         print(f"kvraft serve: {error}", file=sys.stderr)  # noqa: T201 - no logging is set up yet
         return 1
     try:
-        choose_polling()
         from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
         text = f"kvraft serve: {error.name} is not installed: pip install 'kvraft[server]'"

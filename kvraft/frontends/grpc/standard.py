@@ -1,20 +1,45 @@
 """The standard services of a gRPC server: health, and reflection for tools such as grpcurl."""
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final
 
-import grpc
-import grpc.aio
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import Default, DescriptorPool
-from grpc_health.v1 import health_pb2, health_pb2_grpc
-from grpc_reflection.v1alpha import reflection
+from grpc_health.v1 import health_pb2
+from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from kvraft.api.errors import CallError
-from kvraft.api.services import SERVICES, Services
-from kvraft.frontends.grpc.handlers import Rpc, abort
+from kvraft.api.calls import Send
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import StatusCode
+from kvraft.api.requests import Unreadable
+from kvraft.api.services import SERVICES, Method, Services
+from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError
 from kvraft.v1 import error_pb2
+
+
+def all_methods(services: Services) -> Mapping[str, Method]:
+    """Return kvraft's methods and the standard ones, by their gRPC path."""
+    health, describe = HealthService(services), _REFLECTION.methods[0]
+    check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
+    standard = {
+        f"/{_HEALTH.full_name}/Check": Method(check, health.check),
+        f"/{_HEALTH.full_name}/Watch": Method(watch, health.watch),
+        # Older gRPC packages lack the types of `List`. Its request is empty, so any type will do.
+        f"/{_HEALTH.full_name}/List": Method(check, health.list, is_encoded=True),
+        f"/{_REFLECTION.full_name}/{describe.name}": Method(describe, _Reflection().serve),
+    }
+    for method in standard.values():
+        method.checks_cluster = False
+    return {**services.methods, **standard}
+
+
+def _decoded(request: Any) -> Any:
+    if isinstance(request, Unreadable):
+        raise request.error()
+    return request
+
 
 # -- Health
 #
@@ -22,61 +47,35 @@ from kvraft.v1 import error_pb2
 # `_async.py`) drops all watchers of a service when one watcher disconnects.
 
 
-SERVICE_NAME = health_pb2.DESCRIPTOR.services_by_name["Health"].full_name
+_HEALTH = health_pb2.DESCRIPTOR.services_by_name["Health"]
 LIVENESS = "liveness"
 """The service name that Kubernetes suggests for liveness probes. A node that waits for a quorum
 counts as alive, because a restart would not help.
 """
 NAMES = frozenset(("", LIVENESS, *SERVICES))
 """The service names that health checks accept. The empty name means the whole server."""
-SHOWN_CHARACTERS = 100
-"""Maximum length of an unknown service name in an error message."""
 
 _Response = health_pb2.HealthCheckResponse
 
 
-class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # untyped package
+class HealthService:
     """Implements `grpc.health.v1.Health`. Every kvraft service reports the node's health."""
 
     def __init__(self, services: Services) -> None:
-        self._services, self._health = services, services.health
+        self._health = services.health
 
-    def add_to(self, server: grpc.aio.Server) -> None:
-        """Register the health service. Add the `List` method if the gRPC package lacks it."""
-        health_pb2_grpc.add_HealthServicer_to_server(self, server)
-        if not hasattr(health_pb2, "HealthListResponse"):
-            method: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_unary_rpc_method_handler(
-                self._encoded_list
-            )
-            server.add_generic_rpc_handlers(
-                (grpc.method_handlers_generic_handler(SERVICE_NAME, {"List": method}),)
-            )
-
-    async def Check(
-        self, request: health_pb2.HealthCheckRequest, context: Rpc
-    ) -> health_pb2.HealthCheckResponse:
+    async def check(self, request: Any, _context: RequestContext) -> Any:
         """Return a service's status; fail with NOT_FOUND if the service does not exist."""
-        if request.service not in NAMES:
-            name = request.service[:SHOWN_CHARACTERS]
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no service {name!r}")
-        if request.service != LIVENESS:
+        name = _decoded(request).service
+        if name not in NAMES:
+            text = f"there is no service {name[:SHOWN_CHARACTERS]!r}"
+            raise StatusError(StatusCode.NOT_FOUND, text)
+        if name != LIVENESS:
             await self._health.check()
-        return self._response(request.service)
+        return self._response(name)
 
-    async def List(
-        self,
-        # Only newer versions of grpcio-health-checking define this message.
-        request: "health_pb2.HealthListRequest",
-        context: Rpc,
-    ) -> "health_pb2.HealthListResponse":
-        del request, context
-        await self._health.check()
-        statuses = {service: self._response(service) for service in NAMES}
-        return health_pb2.HealthListResponse(statuses=statuses)
-
-    async def _encoded_list(self, request: bytes, context: Rpc) -> bytes:
-        """Serve the health `List` method. Older gRPC packages lack its types, so encode by hand."""
-        del request, context
+    async def list(self, _request: object, _context: RequestContext) -> bytes:
+        """Return the status of all services as an encoded `HealthListResponse`."""
         await self._health.check()
 
         def field(number: int, content: bytes) -> bytes:
@@ -87,15 +86,10 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
             for name in NAMES
         )
 
-    async def Watch(self, request: health_pb2.HealthCheckRequest, context: Rpc) -> None:
+    async def watch(self, request: Any, _context: RequestContext, send: Send[Any]) -> None:
         """Send the status of the named service now and whenever it changes."""
-        name = request.service
-        try:
-            await self._health.watch(
-                lambda: context.write(self._response(name)), probe=name != LIVENESS
-            )
-        except CallError as error:
-            await abort(self._services, context, error)
+        name = _decoded(request).service
+        await self._health.watch(lambda: send(self._response(name)), probe=name != LIVENESS)
 
     def _response(self, service: str) -> health_pb2.HealthCheckResponse:
         if service not in NAMES:
@@ -107,6 +101,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
 # -- Reflection, including the ErrorInfo type
 
 
+_REFLECTION = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
 ERROR_INFO: Final = "google.rpc.ErrorInfo"
 
 
@@ -138,6 +133,18 @@ class _Pool:
         return getattr(self._all, name)
 
 
-def serve_reflection(server: grpc.aio.Server, services: Sequence[str]) -> None:
-    names = (*services, reflection.SERVICE_NAME)
-    reflection.enable_server_reflection(names, server, pool=_Pool())
+class _Reflection:
+    def __init__(self) -> None:
+        names = (*SERVICES, _HEALTH.full_name, _REFLECTION.full_name)
+        self._servicer = reflection.ReflectionServicer(names, pool=_Pool())
+        self._turns = asyncio.Lock()
+        """Makes the streams take turns, one request per event loop iteration."""
+
+    async def serve(
+        self, requests: AsyncIterator[Any], _context: RequestContext, send: Send[Any]
+    ) -> None:
+        async for request in requests:
+            async with self._turns:
+                (response,) = self._servicer.ServerReflectionInfo([_decoded(request)], None)
+                await asyncio.sleep(0)
+            await send(response)

@@ -11,7 +11,7 @@ from steady_loop import steady
 
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def limits() -> ServiceLimits:
 @pytest_asyncio.fixture
 async def wire(node: ScriptedNode, limits: ServiceLimits) -> AsyncIterator[Wire]:
     steady()
-    server = GrpcServer(Services(node, limits=limits), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)

@@ -18,7 +18,7 @@ from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
@@ -84,7 +84,7 @@ async def test_status_without_a_leader_leaves_it_unset(wire: Wire) -> None:
 
 async def test_status_shows_what_the_node_needs_beside_its_state(node: ScriptedNode) -> None:
     end = datetime(2031, 2, 3, tzinfo=UTC)
-    server = GrpcServer(
+    server = Nghttp2Server(
         Services(node, host_status=HostStatus(lambda: 5 << 30, lambda: {"peer": end})),
         "127.0.0.1:0",
     )

@@ -9,11 +9,12 @@ import pytest
 from grpc import StatusCode
 from service_wire import Wire, failing
 
+from kvraft.api.calls import Answering
 from kvraft.api.errors import STATUS, CallError
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import Refused
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
 
@@ -184,15 +185,17 @@ async def test_a_refused_request_is_freed_without_the_collector(node, limits) ->
     """It may have 4 MiB, and a client can have very many refused."""
     refused: list[weakref.ref[Request]] = []
 
-    async def refuse(request: Request, _context: object) -> None:
+    def refuse(_service: object, request: Request) -> None:
         refused.append(weakref.ref(request))
         raise CallError(Reason.TOO_LARGE, NOT_APPLIED, "too large")
 
     services, path = Services(node, limits=limits), "/kvraft.v1.KVService/Put"
     descriptor = kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name["Put"]
-    method = services.methods[path] = services._method(descriptor, refuse)
+    method = services.methods[path] = services._method(
+        descriptor, None, Answering(refuse, kv_pb2.PutResponse)
+    )
     method.decode = lambda _: Request()
-    server = GrpcServer(services, "127.0.0.1:0")
+    server = Nghttp2Server(services, "127.0.0.1:0")
     await server.start()
     gc.disable()
     try:

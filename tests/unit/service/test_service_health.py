@@ -147,7 +147,7 @@ async def test_a_change_during_a_write_is_sent_with_the_next(node, change) -> No
         getattr(services.health, change)()
 
     context = SlowContext(lose)
-    watching = asyncio.create_task(service.Watch(asked(), context))
+    watching = asyncio.create_task(service.watch(asked(), None, context.write))
     while len(context.written) < 2:
         await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -163,7 +163,7 @@ async def test_the_status_reflects_the_last_confirmed_read(node) -> None:
     services = Services(node)
     service = HealthService(services)
     context = SlowContext(lambda: None)
-    watching = asyncio.create_task(service.Watch(asked(), context))
+    watching = asyncio.create_task(service.watch(asked(), None, context.write))
     for found in ("n2", "n3"):
         node.leader = found
         (await reads.get())(NOT_READ)

@@ -234,13 +234,12 @@ async def test_a_listing_in_a_pipeline_that_is_overtaken(wire: Wire, monkeypatch
     stream.cancel()
 
 
-async def test_an_invalid_read_does_not_reach_the_node(wire: Wire, monkeypatch) -> None:
+async def test_a_bug_in_a_read_fails_the_call_but_not_the_node(wire: Wire, monkeypatch) -> None:
     wire.node.hold = True
     answer = asyncio.ensure_future(get(wire))
     await wire.node.until_held(1)
-    with monkeypatch.context() as patched:
-        patched.setattr(StateMachine, "get", lambda *_: 1 / 0)
-        wire.node.release()  # as the node does when the barrier is met
+    monkeypatch.setattr(StateMachine, "get", lambda *_: 1 / 0)
+    wire.node.release()  # as the node does when the barrier is met
     with pytest.raises(AioRpcError) as failed:
         await answer
     assert failed.value.code() is StatusCode.UNKNOWN

@@ -13,7 +13,7 @@ from service_wire import Wire, failing
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import BarrierDone, Denied
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
@@ -64,7 +64,7 @@ async def test_a_call_has_the_same_answer_as_a_unary_one(
 ) -> None:
     other_node = ScriptedNode()
     other_node.form()
-    server = GrpcServer(Services(other_node, limits=limits), "127.0.0.1:0")
+    server = Nghttp2Server(Services(other_node, limits=limits), "127.0.0.1:0")
     await server.start()
     try:
         async with grpc.aio.insecure_channel(server.address) as channel:

@@ -17,7 +17,7 @@ from kvraft.v1 import kv_pb2
 pytestmark = pytest.mark.asyncio
 
 
-@pytest.mark.parametrize("limits", [ServiceLimits(accepts=1)])
+@pytest.mark.parametrize("limits", [ServiceLimits()])
 async def test_costly_calls_of_one_message_begin_over_several_turns(
     node: ScriptedNode, wire: Wire
 ) -> None:

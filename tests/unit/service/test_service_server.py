@@ -19,7 +19,8 @@ from service_wire import Wire, failing
 
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
-from kvraft.frontends.grpc.server import GrpcServer, is_possible, server_options
+from kvraft.frontends.grpc.grpcio_server import server_options
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
@@ -54,14 +55,14 @@ async def test_a_port_in_use_is_one_clear_error(node: ScriptedNode) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        with pytest.raises(BindError, match=f"cannot listen on {address} for clients"):
-            GrpcServer(Services(node), address)
+        with pytest.raises(BindError, match=f"cannot listen for clients on {address}"):
+            await Nghttp2Server(Services(node), address).start()
 
 
 @pytest.mark.asyncio
 async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode) -> None:
     """Each takes a file descriptor, and a node without one for a snapshot stops."""
-    server = GrpcServer(Services(node, limits=ServiceLimits(connections=2)), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node, limits=ServiceLimits(connections=2)), "127.0.0.1:0")
     await server.start()
     host, port = server.address.split(":")
     clients = [await asyncio.open_connection(host, port) for _ in range(5)]
@@ -81,7 +82,7 @@ async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode
 async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> None:
     """One that is stopped, or behind a proxy: its connection stands."""
     limits = ServiceLimits(keepalive_ms=100, keepalive_timeout_ms=100)
-    server = GrpcServer(Services(node, limits=limits), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection(*server.address.split(":"))
     settings, acknowledged = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]), bytes([0, 0, 0, 4, 1, 0, 0, 0, 0])
@@ -98,14 +99,14 @@ async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> No
 async def test_two_servers_never_share_a_port(wire: Wire) -> None:
     """Without so_reuseport=0 the second one would get every other connection."""
     with pytest.raises(BindError, match=wire.server.address):
-        GrpcServer(Services(wire.node), wire.server.address)
+        await Nghttp2Server(Services(wire.node), wire.server.address).start()
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("address", ["no-such-host.invalid:1", "127.0.0.1:nonsense"])
 async def test_an_invalid_address_is_refused(node: ScriptedNode, address) -> None:
-    with pytest.raises(BindError, match=f"cannot listen on {address}"):
-        GrpcServer(Services(node), address)
+    with pytest.raises(BindError, match=f"cannot listen for clients on {address}"):
+        await Nghttp2Server(Services(node), address).start()
 
 
 def test_every_option_is_set_once() -> None:
@@ -203,7 +204,7 @@ def free_localhost() -> str:
 async def put_over_tls(
     node: ScriptedNode, files: TlsFiles, credentials: grpc.ChannelCredentials | None
 ) -> kv_pb2.PutResponse:
-    server = GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
+    server = Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
     await server.start()
     try:
         async with (
@@ -225,7 +226,7 @@ async def test_tls_with_a_client_certificate(node, authority, files) -> None:
 @pytest.mark.asyncio
 async def test_a_renewed_certificate_is_served_to_the_next_client(node, authority, files) -> None:
     used = Certificates(files)
-    server = GrpcServer(Services(node), free_localhost(), tls=used)
+    server = Nghttp2Server(Services(node), free_localhost(), tls=used)
     await server.start()
     port = int(server.address.rpartition(":")[2])
 
@@ -274,14 +275,14 @@ def harmed(files: TlsFiles, request) -> str:
 @pytest.mark.asyncio
 async def test_invalid_certificates_are_reported_before_the_port_opens(node, files, harmed) -> None:
     with pytest.raises(TlsError, match=harmed):
-        GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
+        Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
 
 
 @pytest.mark.asyncio
 async def test_a_key_of_another_certificate_is_reported(node, authority, files) -> None:
     authority.issue_cert("localhost").private_key_pem.write_to_path(files.key)
     with pytest.raises(TlsError, match=r"cert.pem.*key.pem"):
-        GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
+        Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
 
 
 def test_every_option_is_known_to_grpc() -> None:
@@ -298,11 +299,9 @@ def test_requests_refused_by_grpc_itself_were_not_applied() -> None:
     assert failure.outcome_of(Effect.MUTATION) == "NOT_APPLIED"
 
 
-@pytest.mark.skipif(not is_possible(), reason="an older gRPC lets the next one in soon")
 @pytest.mark.asyncio
 async def test_a_call_above_the_limit_was_not_applied(node: ScriptedNode) -> None:
-    """gRPC refuses it, without details of the store."""
-    server = GrpcServer(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
     await server.start()
     patient = AsyncClient(server.address, timeout=10.0)
     late = AsyncClient(server.address, timeout=10.0)
@@ -310,7 +309,7 @@ async def test_a_call_above_the_limit_was_not_applied(node: ScriptedNode) -> Non
     late._caller.config = replace(late._caller.config, retry=few_tries)
     async with patient, late:
         assert await patient.get("key") is None  # its stream of calls stays open
-        with pytest.raises(Exhausted, match="Concurrent RPC limit exceeded") as caught:
+        with pytest.raises(Exhausted, match="more than 1 streams are in progress") as caught:
             await late.put("key", "value")
     assert caught.value.outcome == "NOT_APPLIED"
     await server.stop(0)

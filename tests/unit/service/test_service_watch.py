@@ -13,7 +13,7 @@ from service_wire import Failed, Wire, failure_of
 
 from kvraft.api.services import Services
 from kvraft.core.commands import LeaseGrant, Outcome, Reason
-from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import WatchHub
@@ -266,7 +266,7 @@ async def small(node: ScriptedNode) -> AsyncIterator[Wire]:
     """A node with small buffers."""
     limits = replace(ReplicaLimits(), watch_buffer_revisions=16, watches=3)
     node.watches = WatchHub(node, limits, lambda: node.machine)
-    server = GrpcServer(Services(node), "127.0.0.1:0")
+    server = Nghttp2Server(Services(node), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)

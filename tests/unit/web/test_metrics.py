@@ -285,7 +285,7 @@ async def test_a_client_that_does_not_wait_is_counted(http, wire):
         call = wire.kv.Put(kv_pb2.PutRequest(key=b"a"))
         await http.node.until_held(1)
         call.cancel()
-        while http.grpc.services.unary_calls:
+        while http.grpc.services.unary_calls.count:
             await asyncio.sleep(0.001)
 
     assert await growth(http, ask) == {("KVService/Put", "UNANSWERED"): 1}

@@ -1,0 +1,139 @@
+"""The alternative gRPC frontend: grpcio's server. It is slower, and the reference in tests."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from kvraft.api.errors import CallError
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import Method, Services
+from kvraft.frontends.grpc.standard import all_methods
+from kvraft.frontends.grpc.status import StatusError, status_for
+from kvraft.frontends.metadata import CLUSTER_KEY, context_of
+from kvraft.net.listener import BindError
+from kvraft.net.tls import Certificates, TlsPem
+
+
+def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
+    """Return the gRPC server options. `ServiceLimits` explains the values."""
+    return (
+        # With SO_REUSEPORT, a second server could silently share the port (grpc#10755).
+        ("grpc.so_reuseport", 0),
+        ("grpc.max_receive_message_length", limits.message_bytes),
+        ("grpc.max_send_message_length", limits.message_bytes),
+        # Disable compression: 4 MiB could expand to 4 GiB, and gRPC 1.71 decompresses a message
+        # before it checks the size.
+        ("grpc.compression_enabled_algorithms_bitset", 1),
+        ("grpc.max_allowed_incoming_connections", limits.connections),
+        ("grpc.max_concurrent_streams", limits.streams),
+        ("grpc.keepalive_time_ms", limits.keepalive_ms),
+        ("grpc.keepalive_timeout_ms", limits.keepalive_timeout_ms),
+        # Only the ping timeout detects a client process that is frozen but still connected.
+        ("grpc.http2.ping_timeout_ms", limits.keepalive_timeout_ms),
+        ("grpc.keepalive_permit_without_calls", 1),
+        ("grpc.http2.max_pings_without_data", 0),
+        ("grpc.http2.min_ping_interval_without_data_ms", limits.client_ping_min_ms),
+        ("grpc.server_handshake_timeout_ms", limits.handshake_ms),
+    )
+
+
+class GrpcioServer:
+    """Serves gRPC on HOST:PORT. After `start`, `address` has the port that was actually bound."""
+
+    def __init__(self, services: Services, address: str, tls: Certificates | None = None) -> None:
+        self.services, self.address, self._tls = services, address, tls
+        limits = services.limits
+        self._server = server = grpc.aio.server(
+            options=server_options(limits), maximum_concurrent_rpcs=limits.all_calls()
+        )
+        handlers: dict[str, dict[str, Any]] = {}
+        for path, method in all_methods(services).items():
+            _, service, name = path.split("/")
+            handlers.setdefault(service, {})[name] = _handler_of(services, method)
+        for service, own in handlers.items():
+            server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, own),))
+            server.add_registered_method_handlers(service, own)
+
+    async def start(self) -> None:
+        """Start serving, or raise BindError. Port 0 picks a free port."""
+        self.address = _bind(self._server, self.address, self._tls)
+        await self._server.start()
+
+    async def stop(self, grace_s: float) -> None:
+        """Close the streams, give open calls `grace_s` seconds to finish, and stop the server."""
+        self.services.stop()
+        await self._server.stop(grace_s)
+
+
+def _handler_of(services: Services, method: Method) -> Any:
+    """Adapt a method to grpcio: build the request context, and turn errors into a status."""
+
+    async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
+        try:
+            metadata = (rpc.invocation_metadata() or ()) if method.checks_cluster else ()
+            context = context_of(services, rpc.peer(), metadata, rpc.time_remaining())
+            if not method.streams_responses:
+                return await method.handler(request, context)
+            if context.cluster is not None:
+                await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
+            return await method.handler(request, context, rpc.write)
+        except (CallError, StatusError) as error:
+            # grpcio keeps the exception that aborts a call. Drop its references to the request, or
+            # hundreds of 4 MiB requests could stay in memory until the next garbage collection.
+            del request
+            status = status_for(services, error.with_traceback(None))
+            trailer = tuple(status.trailer)
+            await rpc.abort(grpc.StatusCode[status.code.name], status.message, trailer)
+
+    make: Any = grpc.unary_unary_rpc_method_handler
+    if method.streams_requests:
+        make = grpc.stream_stream_rpc_method_handler
+    elif method.streams_responses:
+        make = grpc.unary_stream_rpc_method_handler
+    return make(serve, method.decode, method.encode)
+
+
+def _credentials(tls: Certificates) -> grpc.ServerCredentials:
+    """Return TLS credentials that require a certificate from every client.
+
+    Before each handshake, gRPC checks whether the server's certificate has been reloaded.
+    """
+    given = tls.pem
+
+    def renewed() -> grpc.ServerCertificateConfiguration | None:
+        nonlocal given
+        if tls.pem is given:
+            return None
+        given = tls.pem
+        return _configuration(given)
+
+    return grpc.dynamic_ssl_server_credentials(
+        _configuration(given),
+        renewed,  # type: ignore[arg-type]  # None is documented: no change
+        require_client_authentication=True,
+    )
+
+
+def _configuration(pem: TlsPem) -> grpc.ServerCertificateConfiguration:
+    return grpc.ssl_server_certificate_configuration(
+        [(pem.key, pem.cert)], root_certificates=pem.ca
+    )
+
+
+def _bind(server: grpc.aio.Server, address: str, tls: Certificates | None) -> str:
+    """Bind `address` and return it with the actual port, or raise BindError.
+
+    On failure, gRPC raises an exception; versions before 1.60 return 0 instead.
+    """
+    try:
+        if tls is None:
+            port = server.add_insecure_port(address)
+        else:
+            port = server.add_secure_port(address, _credentials(tls))
+    except RuntimeError as error:
+        raise BindError(f"cannot listen for clients on {address}: {error}") from error
+    if port == 0:
+        raise BindError(f"cannot listen for clients on {address}")
+    return f"{address.rpartition(':')[0]}:{port}"

@@ -1,0 +1,256 @@
+"""Starts the handler for each new stream: without a task for reads and writes, otherwise in one."""
+
+import asyncio
+import logging
+from collections import deque
+from typing import Any, Final, Self
+
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError
+from kvraft.api.services import Method, Services
+from kvraft.api.unary import DataCall
+from kvraft.core.commands import Outcome, Reason
+from kvraft.frontends.grpc.nghttp2.engine import Headers
+from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
+from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.standard import all_methods
+from kvraft.frontends.grpc.status import (
+    METHOD_NOT_FOUND,
+    NO_MESSAGE,
+    NOT_GRPC,
+    TOO_MANY_CALLS,
+    Status,
+    StatusError,
+    compression_disabled,
+    status_for,
+    unexpected,
+)
+from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of
+
+logger = logging.getLogger("kvraft")
+
+SMALL_REQUEST_BYTES: Final = 8 << 10
+"""A larger request counts against the memory budget for as long as its handler runs in a task."""
+MESSAGE_OVERHEAD_BYTES: Final = 64
+"""Memory that a queued message needs in addition to its content."""
+YIELD_MESSAGES: Final = 16
+"""A handler yields to the event loop after it has sent or received this many messages."""
+MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
+"""Estimate of the time that a task needs for a message, which the scheduler cannot measure."""
+
+_CLUSTER_KEY: Final = CLUSTER_KEY.encode()
+_GRPC: Final = b"application/grpc"
+_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+
+
+class Router:
+    """Finds the method of each new stream, and holds what all calls share."""
+
+    def __init__(self, services: Services, scheduler: Scheduler) -> None:
+        self.services, self.scheduler = services, scheduler
+        self.loop = asyncio.get_running_loop()
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.open_streams = 0
+        """Number of HTTP/2 streams on all connections. The connections keep the count."""
+        self._stream_limit = services.limits.all_calls()
+        self._methods = {path.encode(): each for path, each in all_methods(services).items()}
+
+    def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
+        """Give a new stream its call, or end the stream with an error."""
+        fields = dict(headers)
+        method = self._methods.get(fields.get(b":path", b""))
+        refusal = self._refusal(fields)
+        if refusal is not None or method is None:
+            stream.end(refusal or METHOD_NOT_FOUND)
+            return
+        if (timeout := fields.get(b"grpc-timeout")) is not None:
+            digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
+            if unit and digits.isdigit() and len(digits) <= 18:
+                stream.deadline = received_at + int(digits) * unit
+        metadata: Metadata = ()
+        if _CLUSTER_KEY in fields and method.checks_cluster:
+            names = (value for key, value in headers if key == _CLUSTER_KEY)
+            metadata = [(CLUSTER_KEY, name.decode("latin-1")) for name in names]
+        if method.data is not None:
+            stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller, metadata)
+            return
+        stream.call = call = _TaskCall(self, stream, method, caller, metadata)
+        if method.streams_requests:
+            call.start(call)
+
+    def _refusal(self, fields: dict[bytes, bytes]) -> Status | None:
+        # Browsers can send other content types to any site without asking for permission.
+        kind = fields.get(b"content-type", b"")
+        is_grpc = kind == _GRPC or kind.startswith((_GRPC + b"+", _GRPC + b";"))
+        if not is_grpc or fields.get(b":method") != b"POST":
+            return NOT_GRPC
+        if (encoding := fields.get(b"grpc-encoding", b"identity")) != b"identity":
+            return compression_disabled(encoding.decode("latin-1"))
+        return TOO_MANY_CALLS if self.open_streams > self._stream_limit else None
+
+
+class _Call:
+    """The parts that both kinds of calls share."""
+
+    __slots__ = ("_caller", "_is_started", "_metadata", "_method", "_router", "_stream")
+
+    def __init__(
+        self, router: Router, stream: Stream, method: Method, caller: str, metadata: Metadata
+    ) -> None:
+        self._router, self._stream, self._method = router, stream, method
+        self._caller, self._metadata = caller, metadata
+        self._is_started = False
+
+    def on_request_end(self) -> None:
+        if not self._is_started:
+            self._stream.end(NO_MESSAGE)
+
+    def eviction_status(self) -> Status:
+        services = self._router.services
+        limit = services.buffers.limit
+        outcome = Outcome.UNKNOWN if self._is_started else Outcome.NOT_APPLIED
+        text = f"unfinished requests and unread responses exceed {limit} bytes on this node"
+        return status_for(services, CallError(Reason.OVERLOAD, outcome, text, limit=limit))
+
+    def _context(self) -> RequestContext:
+        router, deadline = self._router, self._stream.deadline
+        timeout = None if deadline is None else deadline - router.loop.time()
+        return context_of(router.services, self._caller, self._metadata, timeout)
+
+    def _fail(self, error: Exception) -> None:
+        if isinstance(error, CallError | StatusError):
+            self._stream.end(status_for(self._router.services, error))
+        else:  # a bug in a handler fails only this call
+            logger.error("a gRPC call failed", exc_info=error)
+            self._stream.end(unexpected(error))
+
+
+class _DataCall(_Call):
+    """A unary read or write. It starts as soon as its request has been parsed."""
+
+    __slots__ = ("_call",)
+
+    def on_message(self, data: bytes) -> None:
+        if self._is_started:  # like grpcio, ignore further messages
+            return
+        method = self._method
+        assert method.data is not None, "the router has checked this"
+        try:
+            request, context = method.decode(data), self._context()
+            self._call = DataCall(method.data, self._stream.respond_soon)
+            self._is_started = True
+            self._call.start(request, context)
+        except Exception as error:  # noqa: BLE001
+            self._fail(error)
+
+    def respond(self) -> bool:
+        try:
+            if (response := self._call.respond()) is None:
+                return False
+            self._stream.write(response.SerializeToString())
+        except Exception as error:  # noqa: BLE001
+            self._fail(error)
+        else:
+            self._stream.end()
+        return True
+
+    def close(self) -> None:
+        if self._is_started:
+            self._call.close()
+
+
+class _TaskCall(_Call):
+    """Any other call. For a stream of requests, this object is the handler's iterator."""
+
+    _task: asyncio.Task[None] | None = None
+    _timer: asyncio.TimerHandle | None = None
+    _arrival: asyncio.Future[None] | None = None
+    _requests: deque[bytes | None]
+    """The messages that the handler has not read yet. None marks the end of the requests."""
+    _messages = 0
+
+    def start(self, request: Any) -> None:
+        router, stream = self._router, self._stream
+        self._is_started = True
+        if self._method.streams_requests:
+            self._requests = deque()
+        self._task = router.loop.create_task(self._run(request))
+        router.tasks.add(self._task)  # the event loop keeps only weak references to tasks
+        self._task.add_done_callback(router.tasks.discard)
+        if stream.deadline is not None:
+            self._timer = router.loop.call_at(stream.deadline, stream.expire)
+
+    def on_message(self, data: bytes) -> None:
+        self._router.scheduler.spent_s += min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S)
+        if self._method.streams_requests:
+            self._stream.retain(len(data) + MESSAGE_OVERHEAD_BYTES)
+            if self._arrival is None:
+                self._stream.pause()
+            self._enqueue(data)
+        elif not self._is_started:
+            if len(data) > SMALL_REQUEST_BYTES:
+                self._stream.retain(len(data))
+            self.start(self._method.decode(data))
+
+    def on_request_end(self) -> None:
+        if self._method.streams_requests:
+            self._enqueue(None)
+        super().on_request_end()
+
+    def respond(self) -> bool:
+        raise AssertionError("a task sends its own responses")
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._task is not None:
+            self._task.cancel()
+        if self._is_started and self._method.streams_requests:
+            self._requests.clear()
+
+    async def _run(self, request: Any) -> None:
+        method, stream = self._method, self._stream
+        try:
+            context = self._context()
+            if method.streams_responses:
+                if context.cluster is not None:
+                    stream.send_headers(((CLUSTER_KEY, context.cluster),))
+                await method.handler(request, context, self._send)
+            else:
+                stream.write(method.encode(await method.handler(request, context)))
+        except Exception as error:  # noqa: BLE001
+            self._task = None
+            self._fail(error)
+        else:
+            self._task = None
+            stream.end()
+
+    async def _send(self, response: Any) -> None:
+        self._stream.write(self._method.encode(response))
+        await self._stream.drain()
+        self._messages += 1
+        if self._messages % YIELD_MESSAGES == 0 or self._stream.has_ended:
+            await asyncio.sleep(0)  # also delivers the cancellation if the stream has ended
+
+    def _enqueue(self, data: bytes | None) -> None:
+        self._requests.append(data)
+        arrival, self._arrival = self._arrival, None
+        if arrival is not None and not arrival.done():
+            arrival.set_result(None)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        requests = self._requests
+        self._messages += 1
+        if requests and self._messages % YIELD_MESSAGES == 0:
+            await asyncio.sleep(0)
+        while not requests:
+            self._stream.resume()
+            self._arrival = self._router.loop.create_future()
+            await self._arrival
+        if (data := requests.popleft()) is None:
+            raise StopAsyncIteration
+        self._stream.retain(-len(data) - MESSAGE_OVERHEAD_BYTES)
+        return self._method.decode(data)

@@ -1,0 +1,346 @@
+"""One client connection: moves bytes between its socket and its streams, with back-pressure."""
+
+import asyncio
+from collections import OrderedDict
+from typing import Final, NamedTuple, cast
+
+from kvraft.frontends.grpc.nghttp2.calls import Router
+from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.stream import Stream
+
+SLICE_BYTES: Final = 8 << 10
+"""Input is parsed in slices of this size. The size bounds the work between two checks of the time,
+and the memory into which compressed headers can expand.
+"""
+UNREAD_REPLY_BYTES: Final = 1 << 20
+"""The node builds no further unary responses for a connection while this many bytes are unsent."""
+STREAM_BYTES: Final = 2 << 10
+"""Memory of a stream that cannot be closed, because its connection accepts no output."""
+QUIET_BYTES: Final = 16 << 10
+"""grpc-go and grpcio ping after each response to size their windows. With less traffic than this,
+the reply is delayed until the next response, which saves a write and a read per call.
+"""
+FEW_STREAMS: Final = 4
+"""A streamed message is sent at once on a connection with up to this many streams. On other
+connections, the messages of one event loop iteration share a write.
+"""
+ROUND_TRIP_S: Final = 0.25
+"""Time that a client gets to react to a GOAWAY frame."""
+RETIRE_S: Final = 5.0
+"""Time that calls get to finish on a connection that has to be replaced."""
+_LEAVING: Final = b"shutdown"
+
+
+class Shared(NamedTuple):
+    """The state that all connections of a frontend share."""
+
+    router: Router
+    connections: set["Connection"]
+    buffer: memoryview
+
+
+class Connection(asyncio.BufferedProtocol):
+    def __init__(self, shared: Shared) -> None:
+        self._router, self._connections, self._buffer = shared
+        services, self._loop = self._router.services, self._router.loop
+        self._scheduler, self._limits = self._router.scheduler, services.limits
+        self.engine, self.budget = Engine(self._limits), services.buffers
+        self.message_bytes = self._limits.message_bytes
+        self.written: list[Stream] = []
+        self._streams: dict[int, Stream] = {}
+        self._ready: OrderedDict[Stream, None] = OrderedDict()
+        """The streams whose response can be built."""
+        self._blocked: set[Stream] = set()
+        """The streams with queued data that flow control or the socket has held back."""
+        self._unsent = self._unsent_replies = 0
+        self._half_open: set[Stream] = set()
+        """The streams that the node has ended while the client may still be sending."""
+        self._backlog = b""
+        """Input that waits for its turn. Reading is paused meanwhile."""
+        self._traffic = 0
+        """Bytes received and sent since the client's last ping."""
+        self._connected_at = self._heard_at = self._loop.time()
+        self._pinged_at: float | None = None
+        self._timers: list[asyncio.TimerHandle] = []
+        self._is_flush_due = self._is_lingering = self._is_full = False
+        self._is_established = self._is_leaving = self._is_closed = False
+
+    # -- asyncio callbacks
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(0)
+        self._caller = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
+        self._connections.add(self)
+        self.flush_soon()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        del exc
+        self._connections.discard(self)
+        self._close_streams()
+        self.budget.record(self, 0)
+        for timer in self._timers:
+            timer.cancel()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        del sizehint
+        is_limited = self._is_full or self._scheduler.is_busy()
+        return self._buffer[:SLICE_BYTES] if is_limited else self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._heard_at, self._pinged_at = self._loop.time(), None
+        start = 0
+        while start < nbytes and not self._is_closed:
+            if self._backlog or self._scheduler.is_busy():
+                self._postpone(self._buffer[start:nbytes])
+                return
+            self._parse(self._buffer[start : min(start + SLICE_BYTES, nbytes)])
+            start += SLICE_BYTES
+        if self._is_full:
+            # Input causes output, so stop reading. Reading this much has kept pings and
+            # cancellations flowing during a long download.
+            self._transport.pause_reading()
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        self._heard_at, self._pinged_at = self._loop.time(), None
+        self.budget.record(self, 0)
+        if not self._backlog:
+            self._transport.resume_reading()
+        self.flush_soon()
+
+    # -- Input
+
+    def _postpone(self, data: memoryview) -> None:
+        if not self._backlog:
+            self._transport.pause_reading()
+            self._scheduler.read_soon(self)
+        self._backlog += data
+
+    def read_backlog(self) -> None:
+        data, self._backlog = self._backlog[:SLICE_BYTES], self._backlog[SLICE_BYTES:]
+        if self._is_closed:
+            self._backlog = b""
+        else:
+            self._parse(data)
+        if self._backlog:
+            self._scheduler.read_soon(self)
+        elif not self._is_full:
+            self._transport.resume_reading()
+
+    def _parse(self, data: bytes | memoryview) -> None:
+        began = self._loop.time()
+        self._traffic += len(data)
+        self.engine.receive(data, self)
+        is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
+        if not is_quiet and not self._is_flush_due and self.engine.has_output():
+            self.flush_soon()
+        self._enforce_budget()
+        self._scheduler.spent_s += self._loop.time() - began
+
+    def on_request(self, stream_id: int, headers: Headers) -> None:
+        self._streams[stream_id] = stream = Stream(self, stream_id)
+        self._router.open_streams += 1
+        self._router.route(stream, headers, self._caller, self._heard_at)
+
+    def on_data(self, stream_id: int, data: bytes) -> None:
+        if (stream := self._streams.get(stream_id)) is None:
+            self.engine.acknowledge(stream_id, len(data))
+        else:
+            stream.receive(data)
+
+    def on_request_end(self, stream_id: int) -> None:
+        if (stream := self._streams.get(stream_id)) is not None:
+            stream.receive_end()
+
+    def on_stream_closed(self, stream_id: int) -> None:
+        if (stream := self._streams.pop(stream_id, None)) is not None:
+            self._router.open_streams -= 1
+            self._ready.pop(stream, None)
+            self._half_open.discard(stream)
+            stream.close()
+
+    def on_settings(self) -> None:
+        self._is_established = True
+        self.flush_soon()
+
+    def on_ping(self) -> None:
+        if self._traffic < QUIET_BYTES and not self._is_lingering:
+            self._is_lingering = True
+            self._scheduler.linger(self)
+        else:
+            self.flush_soon()
+        self._traffic = 0
+
+    def on_pong(self, data: bytes) -> None:
+        if self._is_leaving and data == _LEAVING:
+            self._refuse_new_streams()
+
+    def on_finished(self) -> None:
+        # Closing a socket while the client is still sending would discard the last responses.
+        self._close_streams()
+        self._timers.append(self._loop.call_later(ROUND_TRIP_S, self._transport.close))
+
+    def on_failed(self) -> None:
+        self.abort()
+
+    # -- Output
+
+    def respond_soon(self, stream: Stream) -> None:
+        self._ready[stream] = None
+        self.flush_soon()
+
+    def flush_soon(self) -> None:
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._scheduler.flush_soon(self)
+
+    def send_promptly(self) -> None:
+        if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
+            self._send()
+        else:
+            self.flush_soon()
+
+    def end_lingering(self) -> None:
+        if self._is_lingering:
+            self.flush_soon()
+
+    def flush(self, until: float) -> None:
+        ready = self._ready
+        while ready and self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full:
+            stream, _ = ready.popitem(last=False)
+            if stream.call is not None and not stream.call.respond():
+                ready[stream] = None
+                break
+            if ready and self._loop.time() >= until:
+                break
+        self._is_flush_due = False
+        self._send()
+
+    def _send(self) -> None:
+        engine = self.engine
+        if self._is_closed:
+            return
+        if not self._is_full:
+            self._is_lingering = False
+            self._traffic += engine.send(self._transport.write, self)
+        self._update_unsent()
+        self._enforce_budget()
+        if self._is_full:
+            return
+        if engine.has_output() or (self._ready and self._unsent_replies < UNREAD_REPLY_BYTES):
+            self.flush_soon()
+        if self._half_open and not engine.has_output():
+            self._reset_half_open()
+
+    def _update_unsent(self) -> None:
+        for stream in self.written:
+            if stream.id in self._streams:
+                stream.update_unsent()
+        self.written.clear()
+        if self._blocked and self.engine.unsent() != self._unsent:
+            for stream in tuple(self._blocked):
+                stream.update_unsent()
+
+    def note_unsent(self, stream: Stream, before: int) -> None:
+        self._unsent += stream.unsent - before
+        if stream.is_unary:
+            self._unsent_replies += stream.unsent - before
+            if self._ready and not stream.unsent:
+                self.flush_soon()
+        if stream.unsent:
+            self._blocked.add(stream)
+        else:
+            self._blocked.discard(stream)
+
+    def reset_after_status(self, stream: Stream) -> None:
+        """Tell the client to stop sending, but only after the status, which a reset overtakes."""
+        self._half_open.add(stream)
+
+    def _reset_half_open(self) -> None:
+        for stream in tuple(self._half_open):
+            if not (stream.has_headers and self.engine.is_blocked(stream.id)):
+                self._half_open.discard(stream)
+                self.engine.reset(stream.id, NO_ERROR)
+                self.flush_soon()
+
+    def discard_output(self, stream: Stream, code: int) -> None:
+        """Reset a stream. The engine frees the stream's data only when the reset is sent."""
+        if self._is_full:
+            self.abort()
+        else:
+            self.engine.reset(stream.id, code)
+            self.flush_soon()
+
+    def _enforce_budget(self) -> None:
+        budget = self.budget
+        if self._is_full and not self._is_closed:
+            size = self._transport.get_write_buffer_size() + STREAM_BYTES * len(self._streams)
+            budget.record(self, size)
+        if budget.used > budget.limit:
+            budget.enforce()
+
+    # -- Keepalive and closing
+
+    def check(self, now: float) -> None:
+        """Ping a silent client, disconnect a dead one, and end the calls past their deadline."""
+        limits = self._limits
+        if not self._is_established:
+            if now - self._connected_at > limits.handshake_ms / 1000:
+                self.abort()
+        elif self._pinged_at is not None:
+            if now - self._pinged_at > limits.keepalive_timeout_ms / 1000:
+                self.abort()
+        elif now - self._heard_at > limits.keepalive_ms / 1000 and not self._backlog:
+            self._pinged_at = now
+            self.engine.ping()
+            self.flush_soon()
+        streams = self._streams.values()
+        for stream in [each for each in streams if each.deadline and each.deadline < now]:
+            stream.expire()
+        if self.engine.is_running_out_of_window():
+            self.retire()
+
+    def leave(self) -> None:
+        """Ask the client to use a new connection, and close this one when its calls have ended."""
+        if not self._is_established:
+            self.abort()
+        elif not self._is_leaving:
+            self._is_leaving = True
+            self.engine.announce_shutdown()
+            self._send()  # otherwise the ping would overtake the announcement
+            self.engine.ping(_LEAVING)
+            self.flush_soon()
+            self._timers.append(self._loop.call_later(ROUND_TRIP_S, self._refuse_new_streams))
+
+    def _refuse_new_streams(self) -> None:
+        self.engine.refuse_new_streams()
+        self.flush_soon()
+
+    def retire(self) -> None:
+        """Like `leave`, but close the connection after a grace period even if calls remain."""
+        if not self._is_leaving:
+            self._timers.append(self._loop.call_later(RETIRE_S, self.close))
+            self.leave()
+
+    def close(self) -> None:
+        """Close the connection now, after telling the client which calls were never started."""
+        self.engine.refuse_new_streams()
+        self._send()
+        self.abort()
+
+    def abort(self) -> None:
+        self._close_streams()
+        self.budget.record(self, 0)
+        self._transport.abort()
+
+    evict = abort
+
+    def _close_streams(self) -> None:
+        self._is_closed = True
+        for stream_id in tuple(self._streams):
+            self.on_stream_closed(stream_id)
+        self.written.clear()

@@ -1,0 +1,211 @@
+"""The HTTP/2 state of one connection, kept by libnghttp2. Only this module imports the binding.
+
+The library parses all received bytes before it reports their events, so any stream may already be
+closed when the node acts on it. Such actions are ignored, and `on_stream_closed` follows.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
+
+import ngh2
+from ngh2 import ErrorCode, NGH2Error, Setting
+
+from kvraft.api.limits import ServiceLimits
+
+Headers = Sequence[tuple[bytes, bytes]]
+
+NO_ERROR: Final[int] = ErrorCode.NO_ERROR
+CANCEL: Final[int] = ErrorCode.CANCEL
+ENHANCE_YOUR_CALM: Final[int] = ErrorCode.ENHANCE_YOUR_CALM
+"""The reset code that gRPC clients report as RESOURCE_EXHAUSTED."""
+
+CONNECTION_WINDOW = (1 << 31) - 1
+"""The largest possible window. The binding acknowledges the windows of a stream and its connection
+together, so a few paused streams would exhaust a small connection window and block all others.
+"""
+RESETS: Final = (20_000, 5_000)
+"""Burst size and rate per second of the stream resets that a client may send. The library's default
+would disconnect a client that cancels a thousand watches.
+"""
+HEADER_FIELDS: Final = 256
+OUTPUT_BYTES: Final = 256 << 10
+"""Maximum amount of response data in one write to the socket."""
+
+
+class Events(Protocol):
+    """Receives the events of an engine."""
+
+    def on_request(self, stream_id: int, headers: Headers) -> None: ...
+
+    def on_data(self, stream_id: int, data: bytes) -> None: ...
+
+    def on_request_end(self, stream_id: int) -> None: ...
+
+    def on_stream_closed(self, stream_id: int) -> None: ...
+
+    def on_settings(self) -> None: ...
+
+    def on_ping(self) -> None: ...
+
+    def on_pong(self, data: bytes) -> None: ...
+
+    def on_finished(self) -> None:
+        """The connection has ended with a GOAWAY frame, and all output has been taken."""
+
+    def on_failed(self) -> None:
+        """The client is not speaking HTTP/2 or has exceeded a limit. The engine is unusable."""
+
+
+class Engine:
+    """The server side of an HTTP/2 connection, without I/O."""
+
+    __slots__ = ("_session", "unsent")
+
+    def __init__(self, limits: ServiceLimits) -> None:
+        configuration = ngh2.Configuration(
+            auto_window_update=False,
+            stream_reset_rate_limit=RESETS,
+            max_inbound_header_list_size=limits.header_bytes,
+            max_inbound_header_count=HEADER_FIELDS,
+        )
+        self._session = session = ngh2.Connection(ngh2.Role.SERVER, configuration)
+        session.initiate_connection(
+            {
+                Setting.MAX_CONCURRENT_STREAMS: limits.streams,
+                Setting.INITIAL_WINDOW_SIZE: limits.stream_window_bytes,
+                Setting.MAX_HEADER_LIST_SIZE: limits.header_bytes,
+            }
+        )
+        session.set_local_window_size(CONNECTION_WINDOW)
+        self.unsent: Callable[..., int] = session.queued_body_size
+        """Returns the queued response bytes of a stream or, without an argument, of all streams."""
+
+    # -- The socket
+
+    def receive(self, data: bytes | memoryview, events: Events) -> None:
+        """Parse bytes from the client, and report their events."""
+        try:
+            self._session.receive_data(data)
+        except (NGH2Error, ValueError):
+            events.on_failed()
+        else:
+            self._report(events)
+
+    def send(self, write: Callable[[bytes], None], events: Events) -> int:
+        """Pass the next frames to `write`, and return their size. Sending can close streams."""
+        session = self._session
+        try:  # without a limit, the binding copies the data only once
+            data = session.data_to_send(OUTPUT_BYTES if self.unsent() > OUTPUT_BYTES else None)
+        except NGH2Error:
+            events.on_failed()
+            return 0
+        if data:
+            write(data)
+        self._report(events)
+        return len(data)
+
+    def has_output(self) -> bool:
+        """Return whether frames are waiting that flow control allows to be sent."""
+        try:
+            return self._session.want_write
+        except NGH2Error:
+            return False
+
+    def _report(self, events: Events) -> None:
+        for event in self._session.events():
+            if type(event) is ngh2.DataReceived:
+                events.on_data(event.stream_id, event.data)
+                if event.end_stream:
+                    events.on_request_end(event.stream_id)
+            elif type(event) is ngh2.RequestReceived:
+                events.on_request(event.stream_id, event.headers)
+                if event.end_stream:
+                    events.on_request_end(event.stream_id)
+            elif type(event) is ngh2.StreamClosed:
+                events.on_stream_closed(event.stream_id)
+            elif type(event) is not ngh2.WindowUpdated:
+                _report_other(event, events)
+
+    # -- Streams. The frequent operations avoid `suppress`, which costs more than they do.
+
+    def acknowledge(self, stream_id: int, size: int) -> None:
+        """Let the client send `size` more bytes. Closed streams need this call too."""
+        try:  # noqa: SIM105
+            self._session.acknowledge_received_data(size, stream_id)
+        except NGH2Error:
+            pass
+
+    def send_headers(self, stream_id: int, headers: Headers, *, is_last: bool = False) -> None:
+        try:  # noqa: SIM105
+            self._session.send_response(stream_id, headers, end_stream=is_last)
+        except NGH2Error:
+            pass
+
+    def send_data(self, stream_id: int, data: bytes) -> None:
+        """Queue response data. The queue has no limit, so the caller must watch `unsent`."""
+        try:  # noqa: SIM105
+            self._session.send_data(stream_id, data)
+        except NGH2Error:
+            pass
+
+    def send_trailers(self, stream_id: int, trailers: Headers) -> None:
+        try:  # noqa: SIM105
+            self._session.send_trailers(stream_id, trailers)
+        except NGH2Error:
+            pass
+
+    def reset(self, stream_id: int, code: int) -> None:
+        """Close a stream. The reset overtakes the stream's queued data and trailers."""
+        with suppress(NGH2Error):
+            self._session.reset_stream(stream_id, code)
+
+    def is_blocked(self, stream_id: int) -> bool:
+        """Return whether flow control holds back a stream's data, and with it the trailers."""
+        session = self._session
+        try:
+            window = min(session.remote_window_size, session.stream_remote_window_size(stream_id))
+        except NGH2Error:
+            return False
+        return window <= 0
+
+    # -- The connection
+
+    def ping(self, data: bytes = bytes(8)) -> None:
+        with suppress(NGH2Error):
+            self._session.ping(data)
+
+    def announce_shutdown(self) -> None:
+        """Ask the client to open no more streams. Streams that are on their way are accepted."""
+        with suppress(NGH2Error):
+            self._session.send_shutdown_notice()
+
+    def refuse_new_streams(self) -> None:
+        """Tell the client which stream was the last to be accepted."""
+        with suppress(NGH2Error):
+            self._session.send_goaway()
+
+    def is_running_out_of_window(self) -> bool:
+        """Return whether the connection must be replaced before it stalls.
+
+        If a stream is reset in the middle of a DATA frame, ngh2 0.3.0 permanently loses those bytes
+        of the connection's window. The library stops renewing the window once half of it is lost.
+        """
+        try:
+            return self._session.local_window_size < CONNECTION_WINDOW // 4
+        except NGH2Error:
+            return False
+
+
+def _report_other(event: ngh2.Event, events: Events) -> None:
+    match event:
+        case ngh2.PingReceived():
+            events.on_ping()
+        case ngh2.PingAcknowledged():
+            events.on_pong(event.opaque_data)
+        case ngh2.SettingsReceived():
+            events.on_settings()
+        case ngh2.TrailersReceived() | ngh2.ResponseReceived():
+            events.on_request_end(event.stream_id)
+        case ngh2.ConnectionClosed():
+            events.on_finished()

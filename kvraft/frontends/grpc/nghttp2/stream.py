@@ -1,0 +1,284 @@
+"""One gRPC call on an HTTP/2 stream: message framing, flow control and the final status."""
+
+import asyncio
+from base64 import b64encode
+from struct import Struct
+from typing import Final, Protocol
+from urllib.parse import quote
+
+from kvraft.api.buffers import BufferBudget
+from kvraft.frontends.grpc.nghttp2.engine import CANCEL, ENHANCE_YOUR_CALM, Engine, Headers
+from kvraft.frontends.grpc.status import (
+    DEADLINE_EXCEEDED,
+    ENDS_INSIDE_MESSAGE,
+    UNEXPECTED_COMPRESSION,
+    Status,
+    too_large,
+)
+from kvraft.frontends.metadata import Metadata
+
+QUEUED_BYTES: Final = 16 << 10
+"""A handler waits before sending its next message while this many bytes are unsent."""
+
+_PREFIX: Final = Struct(">BI")
+"""The compression flag and the length that precede each gRPC message."""
+_CONTENT: Final = (b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity")
+_OPENING: Final = ((b":status", b"200"), *_CONTENT)
+_OK: Final = ((b"grpc-status", b"0"),)
+_UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
+
+
+class Call(Protocol):
+    """The receiver of a stream's messages."""
+
+    def on_message(self, data: bytes) -> None: ...
+
+    def on_request_end(self) -> None: ...
+
+    def respond(self) -> bool:
+        """Send the response, after `Stream.respond_soon`. Return False if more work is left."""
+
+    def eviction_status(self) -> Status:
+        """Return the status with which the call fails if the node needs its memory."""
+
+    def close(self) -> None:
+        """Stop the call, because its stream has ended."""
+
+
+class Link(Protocol):
+    """The part of a connection that its streams use."""
+
+    engine: Engine
+    budget: BufferBudget
+    message_bytes: int
+    written: list["Stream"]
+    """The streams that have queued data since the last write to the socket."""
+
+    def flush_soon(self) -> None: ...
+
+    def send_promptly(self) -> None: ...
+
+    def respond_soon(self, stream: "Stream") -> None: ...
+
+    def note_unsent(self, stream: "Stream", before: int) -> None: ...
+
+    def reset_after_status(self, stream: "Stream") -> None: ...
+
+    def discard_output(self, stream: "Stream", code: int) -> None: ...
+
+
+class Stream:
+    """The server side of one call. Once the call has ended, `call` is None and input is dropped."""
+
+    __slots__ = (
+        "_is_paused",
+        "_is_request_complete",
+        "_largest",
+        "_link",
+        "_partial",
+        "_retained",
+        "_room",
+        "_unacknowledged",
+        "call",
+        "deadline",
+        "has_ended",
+        "has_headers",
+        "id",
+        "is_unary",
+        "unsent",
+    )
+
+    def __init__(self, link: Link, stream_id: int) -> None:
+        self._link, self.id = link, stream_id
+        self.call: Call | None = None
+        self.deadline: float | None = None
+        """The client's deadline on the event loop's clock."""
+        self.unsent = self._largest = self._retained = self._unacknowledged = 0
+        self.is_unary = self.has_headers = self.has_ended = False
+        self._is_paused = self._is_request_complete = False
+        self._partial: bytearray | None = None
+        self._room: asyncio.Future[None] | None = None
+
+    # -- The request
+
+    def receive(self, data: bytes) -> None:
+        """Split the payload of a DATA frame into messages."""
+        size, call = len(data), self.call
+        if self._is_paused:
+            self._unacknowledged += size
+        else:
+            self._link.engine.acknowledge(self.id, size)
+        if call is None:
+            return
+        if self._partial is None and size >= 5 and _PREFIX.unpack_from(data) == (0, size - 5):
+            call.on_message(data[5:])
+        elif data:
+            self._reassemble(data)
+
+    def _reassemble(self, data: bytes) -> None:
+        self._partial = partial = self._partial or bytearray()
+        partial += data
+        while len(partial) >= 5 and (call := self.call) is not None:
+            is_compressed, size = _PREFIX.unpack_from(partial)
+            if is_compressed:
+                self.end(UNEXPECTED_COMPRESSION)
+            elif size > self._link.message_bytes:
+                self.end(too_large("Received", size, self._link.message_bytes))
+            elif len(partial) < 5 + size:
+                break
+            else:
+                message = bytes(memoryview(partial)[5 : 5 + size])
+                del partial[: 5 + size]
+                call.on_message(message)
+        if not partial:
+            self._partial = None
+        self._record()
+
+    def receive_end(self) -> None:
+        self._is_request_complete = True
+        if self._partial:
+            self.end(ENDS_INSIDE_MESSAGE)
+        elif self.call is not None:
+            self.call.on_request_end()
+
+    def pause(self) -> None:
+        """Stop extending the client's window, because the handler is not reading."""
+        self._is_paused = True
+
+    def resume(self) -> None:
+        self._is_paused = False
+        if self._unacknowledged:
+            self._link.engine.acknowledge(self.id, self._unacknowledged)
+            self._unacknowledged = 0
+            self._link.flush_soon()
+
+    def retain(self, size: int) -> None:
+        """Charge `size` more bytes of request data to the budget; negative to release them."""
+        if not self.has_ended:
+            self._retained += size
+            self._record()
+
+    # -- The response
+
+    def respond_soon(self) -> None:
+        """Have `call.respond` called once the client has read the earlier responses."""
+        if not self.has_ended:
+            self._link.respond_soon(self)
+
+    def send_headers(self, metadata: Metadata) -> None:
+        if not self.has_ended:
+            self.has_headers = True
+            self._link.engine.send_headers(self.id, (*_OPENING, *_encoded(metadata)))
+            self._link.flush_soon()
+
+    def write(self, message: bytes) -> None:
+        """Queue a message. `end` or `drain` must follow."""
+        link, size = self._link, len(message)
+        if size > link.message_bytes:
+            self.end(too_large("Sent", size, link.message_bytes))
+        if self.has_ended:
+            return
+        if not self.has_headers:
+            self.has_headers = True
+            link.engine.send_headers(self.id, _OPENING)
+        link.engine.send_data(self.id, _PREFIX.pack(0, size) + message)
+        link.written.append(self)
+        if size > QUEUED_BYTES:
+            self._largest = max(self._largest, size)
+            self.update_unsent()
+
+    async def drain(self) -> None:
+        """Send the queued messages, and wait while the client is not reading them."""
+        self._link.send_promptly()
+        if self._link.engine.unsent(self.id) >= QUEUED_BYTES and not self.has_ended:
+            self.update_unsent()
+            self._room = asyncio.get_running_loop().create_future()
+            await self._room
+
+    def update_unsent(self) -> None:
+        """Account for the data that is still queued, and wake a handler that can send again."""
+        before, unsent = self.unsent, self._link.engine.unsent(self.id)
+        if unsent != before:
+            self._set_unsent(unsent)
+        if self._room is not None and unsent < QUEUED_BYTES:
+            room, self._room = self._room, None
+            if not room.done():  # the handler may have been cancelled
+                room.set_result(None)
+
+    def end(self, status: Status | None = None) -> None:
+        """End the call with a status, or with OK. The status follows the queued messages."""
+        if self.has_ended:
+            return
+        link = self._link
+        trailers = _OK if status is None else _trailers_of(status)
+        if self.has_headers:
+            link.engine.send_trailers(self.id, trailers)
+        else:
+            http = (b":status", b"%d" % (200 if status is None else status.http_status))
+            link.engine.send_headers(self.id, (http, *_CONTENT, *trailers), is_last=True)
+        if not self._is_request_complete:
+            link.reset_after_status(self)
+        link.flush_soon()
+        self._stop_call()
+
+    # -- Ending the call early
+
+    def expire(self) -> None:
+        """End the call because its deadline has passed."""
+        self.deadline = None
+        self._abort(DEADLINE_EXCEEDED, CANCEL)
+
+    def evict(self) -> None:
+        self._abort(None if self.call is None else self.call.eviction_status(), ENHANCE_YOUR_CALM)
+
+    def _abort(self, status: Status | None, code: int) -> None:
+        """Send the status if no data is queued in front of it. Otherwise, reset the stream."""
+        if status is not None and not self._link.engine.unsent(self.id):
+            self.end(status)
+        else:
+            self.close()
+            self._link.discard_output(self, code)
+
+    def close(self) -> None:
+        """Stop the call and free its buffers, because the HTTP/2 stream is closed."""
+        if not self.has_ended:
+            self._stop_call()
+        if self.unsent:
+            self._set_unsent(0)
+
+    def _stop_call(self) -> None:
+        call, self.call, self.has_ended = self.call, None, True
+        if self._is_paused:
+            self.resume()
+        if self._partial is not None or self._retained:
+            self._partial, self._retained = None, 0
+            self._record()
+        if call is not None:
+            call.close()
+
+    def _set_unsent(self, unsent: int) -> None:
+        before, self.unsent = self.unsent, unsent
+        if not unsent:
+            self._largest = 0
+        self._link.note_unsent(self, before)
+        self._record()
+
+    def _record(self) -> None:
+        output = self.unsent and max(self.unsent, self._largest)  # a message is freed as a whole
+        self._link.budget.record(self, len(self._partial or b"") + self._retained + output)
+
+
+def _trailers_of(status: Status) -> Headers:
+    # An HTTP/2 header value must not start or end with a space.
+    message = quote(status.message, safe=_UNESCAPED, errors="replace")
+    if message.strip() != message:
+        message = message.replace(" ", "%20")
+    code = (b"grpc-status", b"%d" % status.code)
+    return code, (b"grpc-message", message.encode()), *_encoded(status.trailer)
+
+
+def _encoded(metadata: Metadata) -> Headers:
+    return [
+        (key.encode(), value.encode() if isinstance(value, str) else b64encode(value).rstrip(b"="))
+        for key, value in metadata
+    ]

@@ -1,0 +1,67 @@
+"""The gRPC statuses with which calls fail.
+
+The statuses without error details have the texts of grpcio's server, so that clients see no
+difference between the two servers. Released clients recognize `TOO_MANY_CALLS` by its text.
+"""
+
+from typing import Final, NamedTuple
+
+from kvraft.api.errors import STATUS, CallError, StatusCode
+from kvraft.api.services import Services
+from kvraft.frontends.metadata import Metadata, trailer_of
+
+SHOWN_CHARACTERS: Final = 100
+"""Maximum length of a client's text in a status message."""
+
+
+class Status(NamedTuple):
+    code: StatusCode
+    message: str
+    trailer: Metadata = ()
+    http_status: int = 200
+
+
+class StatusError(Exception):
+    """Fails a call of a standard gRPC service with a status that has no error details."""
+
+    def __init__(self, code: StatusCode, message: str) -> None:
+        super().__init__(message)
+        self.status = Status(code, message)
+
+
+METHOD_NOT_FOUND: Final = Status(StatusCode.UNIMPLEMENTED, "Method not found!")
+TOO_MANY_CALLS: Final = Status(StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")
+DEADLINE_EXCEEDED: Final = Status(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
+NO_MESSAGE: Final = Status(StatusCode.INTERNAL, "the call has no request message")
+ENDS_INSIDE_MESSAGE: Final = Status(StatusCode.INTERNAL, "the last request message is incomplete")
+UNEXPECTED_COMPRESSION: Final = Status(
+    StatusCode.INTERNAL, "a message is compressed, but the call has no grpc-encoding"
+)
+NOT_GRPC: Final = Status(
+    StatusCode.INVALID_ARGUMENT,
+    "HTTP/2 on this port serves only gRPC; use HTTP/1.1 for the HTTP API",
+    http_status=415,
+)
+
+
+def status_for(services: Services, error: CallError | StatusError) -> Status:
+    """Return the status for an error that a handler has raised."""
+    if isinstance(error, StatusError):
+        return error.status
+    return Status(STATUS[error.reason], error.message, trailer_of(services, error))
+
+
+def unexpected(error: Exception) -> Status:
+    """Return the status for a bug in a handler."""
+    return Status(StatusCode.UNKNOWN, f"Unexpected {type(error)}: {str(error)[:SHOWN_CHARACTERS]}")
+
+
+def too_large(direction: str, size: int, limit: int) -> Status:
+    """Return the status for an oversized message. `direction` is "Received" or "Sent"."""
+    text = f"SERVER: {direction} message larger than max ({size} vs. {limit})"
+    return Status(StatusCode.RESOURCE_EXHAUSTED, text)
+
+
+def compression_disabled(algorithm: str) -> Status:
+    text = f"Compression algorithm '{algorithm[:SHOWN_CHARACTERS]}' is disabled."
+    return Status(StatusCode.UNIMPLEMENTED, text)
