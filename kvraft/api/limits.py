@@ -132,3 +132,17 @@ class ServiceLimits:
     def all_calls(self) -> int:
         """Return the limit on all open gRPC calls, including those without a request yet."""
         return 2 * self.calls
+
+
+BUFFER_SHARE = 16
+"""The budget for buffered requests and responses is at most 1/16 of the memory limit."""
+BUFFER_LEAST_BYTES = 16 << 20
+"""Lower bound for that budget, so that several messages of the maximum size fit."""
+
+
+def service_limits(allowed: int, connections: int) -> ServiceLimits:
+    """Return the limits for a memory limit of `allowed` bytes (0 if unknown)."""
+    budget = ServiceLimits().buffer_bytes
+    if allowed:
+        budget = min(budget, max(allowed // BUFFER_SHARE, BUFFER_LEAST_BYTES))
+    return ServiceLimits(connections=connections, buffer_bytes=budget)

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft.api.cluster import HostStatus
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.limits import service_limits
 from kvraft.api.services import Services
-from kvraft.config import ServerConfig, parse_address
+from kvraft.config import GrpcServerKind, ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, NotHandedOver, Role
 from kvraft.consensus.log.journal import JournalError, NodeDisk, RecordError
@@ -37,6 +37,7 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, metadata_of
 from kvraft.datadir.salvage import members_with_data
+from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
@@ -157,12 +158,13 @@ class Server:
         services = Services(
             self._replica,
             requests=self._limits,
-            limits=ServiceLimits(connections=connections_allowed(listeners)),
+            limits=service_limits(allowed_bytes(), connections_allowed(listeners)),
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
         )
-        service = Nghttp2Server(services, str(listen), self._client_tls)
+        serve = GrpcioServer if config.grpc_server is GrpcServerKind.GRPCIO else Nghttp2Server
+        service = serve(services, str(listen), self._client_tls)
         self._engine.start()
         self._on_loaded()
         gc.collect()  # collect startup garbage now, because `gc.freeze` would keep it forever
@@ -333,7 +335,9 @@ class Server:
         if ends_the_node(error):
             self._driver.fatal(f"{type(error).__name__}: {error}")
 
-    async def _shut_down(self, service: Nghttp2Server, http: "HttpServer | None") -> None:
+    async def _shut_down(
+        self, service: Nghttp2Server | GrpcioServer, http: "HttpServer | None"
+    ) -> None:
         """Reject new requests, transfer leadership, finish the requests in flight, and exit."""
         logger.info("stopping: draining")
         if http is not None:

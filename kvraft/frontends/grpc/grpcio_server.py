@@ -13,7 +13,7 @@ from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import StatusError, status_for
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of
 from kvraft.net.listener import BindError
-from kvraft.net.tls import Certificates, TlsPem
+from kvraft.net.tls import Certificates, ClientAuth, TlsPem
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
@@ -96,7 +96,7 @@ def _handler_of(services: Services, method: Method) -> Any:
 
 
 def _credentials(tls: Certificates) -> grpc.ServerCredentials:
-    """Return TLS credentials that require a certificate from every client.
+    """Return TLS credentials that require a client certificate, or do not ask for one.
 
     Before each handshake, gRPC checks whether the server's certificate has been reloaded.
     """
@@ -112,7 +112,7 @@ def _credentials(tls: Certificates) -> grpc.ServerCredentials:
     return grpc.dynamic_ssl_server_credentials(
         _configuration(given),
         renewed,  # type: ignore[arg-type]  # None is documented: no change
-        require_client_authentication=True,
+        require_client_authentication=tls.client_auth is not ClientAuth.NONE,
     )
 
 
