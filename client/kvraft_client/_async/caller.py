@@ -407,7 +407,7 @@ class Caller:
         if address is None or channel is None:
             return None
         asks_first = self._endpoints.wants_probe(
-            address, now, ready=channel.is_ready(), mutation=effect is not Effect.READ
+            address, now, ready=channel.is_ready(), mutation=channel.is_careful_with(effect)
         )
         return None if asks_first else (address, channel)
 
@@ -429,10 +429,11 @@ class Caller:
             now = self.now()
             with self.lock:
                 address = attempts.endpoint(self._endpoints, now)
-            ready = self.channel(address).is_ready()
+            channel = self.channel(address)
+            ready, is_careful = channel.is_ready(), channel.is_careful_with(attempts.effect)
             with self.lock:
                 if address in asked or not self._endpoints.wants_probe(
-                    address, now, ready=ready, mutation=attempts.effect is not Effect.READ
+                    address, now, ready=ready, mutation=is_careful
                 ):
                     return address
                 self._endpoints.probing(address, now)

@@ -1,7 +1,6 @@
 """One effect: sessions, idempotency keys, lost replies, and what became of a mutation."""
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -31,6 +30,7 @@ from kvraft_client import (
     operations,
 )
 from kvraft_client.conditions import value
+from kvraft_client.rpc import GET
 
 Code = grpc.StatusCode
 LOST = bare(Code.UNAVAILABLE)
@@ -215,8 +215,14 @@ def test_an_ended_session_is_replaced_silently(start, connect):
     assert identities(node) == [(1, 1, 1), (1, 2, 2), (2, 1, 1)]
 
 
-def anew(node):
-    """The cluster is made again, empty; its first session is somebody else's."""
+def anew(node, kv):
+    """The cluster is made again, empty; its first session is somebody else's.
+
+    A real node has to restart for that, which breaks the client's stream.
+    """
+    node.script["Get"] = [node.cut]
+    with pytest.raises(grpc.RpcError):
+        kv._caller.channel(node.endpoint).unary(GET, GET.request(), 30)
     node.store.cluster_id += 1
     node.store.sessions, node.store.next_session = {1}, 2
 
@@ -227,14 +233,11 @@ def test_a_session_is_not_used_in_another_cluster(start, hears):
     node = start()
     with Client(node.endpoint) as kv:
         kv.put("k", "v")
-        anew(node)
+        anew(node, kv)
         if hears == "by a read":
             kv.get("k")
-        else:
-            time.sleep(0.05)  # so long that it asks first
         kv.put("k", "v")
-        anew(node)
-        time.sleep(0.05)
+        anew(node, kv)
     assert identities(node) == [(1, 1, 1), (2, 1, 1)]
     assert node.named("Close") == []
 

@@ -1,10 +1,12 @@
-"""Simultaneous calls share one probe of an endpoint."""
+"""Which calls follow a probe of the endpoint, and how simultaneous calls share one probe."""
 
 import asyncio
 
 import pytest
+from moved_clock import Clock
+from waiting import until
 
-from kvraft_client import AsyncClient
+from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.caller import AttemptError, Probes
 from kvraft_client._backends import aio
 from kvraft_client.policy.retry import Failure
@@ -85,3 +87,39 @@ async def test_each_caller_waits_for_the_probe_until_its_own_deadline():
     with pytest.raises(AttemptError, match="in time"):
         await second
     first.cancel()
+
+
+def calls_of_writes_after_pauses(node, **options):
+    """Return the methods that the node receives for three writes, each after a minute's pause."""
+    clock = Clock()
+    with Client(node.endpoint, clock=clock, **options) as kv:
+        kv.put("k", "v")
+        node.calls.clear()
+        for _ in range(3):
+            clock.ahead_s += 60
+            kv.put("k", "v")
+        return [name for name, _ in node.calls]
+
+
+@pytest.mark.parametrize("sessions", [True, False])
+def test_a_write_with_a_request_id_is_one_call(start, sessions):
+    assert calls_of_writes_after_pauses(start(), sessions=sessions) == ["Put"] * 3
+
+
+def test_a_write_without_a_request_id_follows_a_probe(start):
+    assert calls_of_writes_after_pauses(start(), exactly_once=False) == ["Status", "Put"] * 3
+
+
+def test_a_write_follows_a_probe_if_no_stream_would_show_a_lost_connection(start):
+    assert calls_of_writes_after_pauses(start(pipeline=False)) == ["Status", "Put"] * 3
+
+
+def test_a_write_after_the_last_node_has_died_is_not_applied(start):
+    node = start()
+    with Client(node.endpoint) as kv:
+        kv.put("k", "v")
+        node.stop()
+        until(lambda: not kv._caller.channel(node.endpoint).is_ready())
+
+        with pytest.raises(Unreachable):
+            kv.put("k", "w", timeout=0.2)
