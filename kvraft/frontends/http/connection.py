@@ -33,6 +33,8 @@ class HttpLimits:
     """
     body_bytes: int = 3 << 19
     """Maximum size of an HTTP request body. The largest allowed value fits, even as base64."""
+    handshake_s: float = 10.0
+    """Time allowed for a TLS handshake on the HTTP port, excluding any wait for the node."""
     head_s: float = 5.0
     """Time allowed for receiving HTTP request headers, from their first byte or the connect."""
     body_s: float = 30.0

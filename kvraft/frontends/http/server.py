@@ -201,7 +201,7 @@ class HttpServer:
         at: tuple[str, int],
         tls: Certificates | None,
     ) -> str:
-        limit, handshake_s = self._limits.connections, self._limits.head_s
+        limit, handshake_s = self._limits.connections, self._limits.handshake_s
         listener = ClientListener(
             use, connect, limit=limit, handshake_s=handshake_s, tls=tls, alpn=("http/1.1",)
         )

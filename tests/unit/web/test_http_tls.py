@@ -193,7 +193,7 @@ async def test_connections_before_their_handshake_count_too(tmp_path):
     """Each takes a file: without a limit, silent ones would end the node."""
     files, authority = Files(tmp_path), trustme.CA()
     files.write(authority)
-    limits = HttpLimits(connections=2, head_s=0.5)
+    limits = HttpLimits(connections=2, handshake_s=0.5)
     async with serving(limits, tls=Certificates(files.paths)) as http:
         *silent, (late, _) = streams = [await http.open() for _ in range(3)]
         assert await late.read() == b""
