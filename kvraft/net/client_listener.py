@@ -67,7 +67,6 @@ class ClientListener:
         handshake_s: float,
         tls: Certificates | None = None,
         alpn: Sequence[str] = (),
-        refused: Callable[[], None] = lambda: None,
         is_reviewed: Callable[[asyncio.BaseProtocol], bool] = lambda _: True,
     ) -> None:
         """Create a listener that is not open yet.
@@ -84,7 +83,6 @@ class ClientListener:
         self._handshake_s = handshake_s
         self._tls = tls
         self._alpn = tuple(alpn)
-        self._refused = refused
         self._is_reviewed = is_reviewed
         self._listener: Listener | None = None
         self._acceptor: TlsAcceptor | None = None
@@ -134,7 +132,6 @@ class ClientListener:
         if len(self._sockets) >= self._limit:
             accepted.close()
             self.refusals += 1
-            self._refused()
             self._warn(
                 "limit",
                 f"cannot accept connections for {self._use}: the limit of {self._limit} "
@@ -191,6 +188,8 @@ class ClientListener:
         why = str(error.reason)
         if isinstance(error, ssl.SSLCertVerificationError):
             why += f" ({error.verify_message})"
+        elif error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+            why += " (the client does not seem to use TLS)"
         self._warn(why, f"TLS handshake with {host} failed on the port for {self._use}: {why}")
 
     def _warn(self, cause: str, text: str) -> None:

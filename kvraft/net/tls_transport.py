@@ -209,7 +209,10 @@ class TlsTransport(asyncio.Transport, asyncio.BufferedProtocol):
     # -- The socket's protocol
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        del sizehint
+        """Read about as much as the protocol takes, so that little is held back if it pauses."""
+        if isinstance(self._protocol, asyncio.BufferedProtocol):
+            wanted = len(memoryview(self._protocol.get_buffer(sizehint)))
+            return self._buffer[: max(wanted, RECORD_BYTES)]
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:

@@ -149,10 +149,14 @@ class Server:
         loop, config = asyncio.get_running_loop(), self._config
         loop.set_exception_handler(self._on_loop_error)
         listen = without_ipv6(config.listen)
-        listeners = require_free(listen)
+        addresses = require_free(listen)
         for_http = [*filter(None, (config.http_listen, config.metrics_listen))]
         for where in for_http:
-            listeners += require_free(without_ipv6(where), "HTTP")
+            require_free(without_ipv6(where), "HTTP")
+        # grpcio applies the connection limit to each IP address of its listener.
+        listeners = len(for_http) + (
+            addresses if config.grpc_server is GrpcServerKind.GRPCIO else 1
+        )
         self._served = AddressMonitor((listen, *for_http), self._move)
         self._compose(loop)
         services = Services(
@@ -163,8 +167,8 @@ class Server:
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
         )
-        serve = GrpcioServer if config.grpc_server is GrpcServerKind.GRPCIO else Nghttp2Server
-        service = serve(services, str(listen), self._client_tls)
+        http = self._build_http(services) if for_http else None
+        service = self._build_grpc(services, str(listen), http)
         self._engine.start()
         self._on_loaded()
         gc.collect()  # collect startup garbage now, because `gc.freeze` would keep it forever
@@ -178,7 +182,8 @@ class Server:
             self._warn(volatile)
         self._driver.start()
         await service.start()
-        http = await self._serve_http(services)
+        if http is not None:
+            await self._start_http(http)
         logger.info("serving clients on %s, %s", service.address, peers)
         watches = (self._certificates, self._settings, self._served)
         monitoring = [asyncio.create_task(each.run()) for each in watches]
@@ -233,20 +238,36 @@ class Server:
             why = "; ".join(map(str, unreached)) or "no leader is known"
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
-    async def _serve_http(self, services: Services) -> "HttpServer | None":
-        config = self._config
-        if config.http_listen is None and config.metrics_listen is None:
-            return None
+    def _build_http(self, services: Services) -> "HttpServer":
         from kvraft.frontends.http.server import HttpServer  # noqa: PLC0415 - not all nodes need it
 
-        http = HttpServer(services, config.http_hosts)
+        return HttpServer(services, self._config.http_hosts)
+
+    def _build_grpc(
+        self, services: Services, address: str, http: "HttpServer | None"
+    ) -> Nghttp2Server | GrpcioServer:
+        config = self._config
+        if config.grpc_server is GrpcServerKind.GRPCIO:
+            return GrpcioServer(services, address, self._client_tls)
+        server = Nghttp2Server(
+            services,
+            address,
+            self._client_tls,
+            http=http.connection if http and config.http_listen else None,
+            close_expired=config.client_tls_close_expired,
+        )
+        if http is not None:
+            http.report("client", server.listener)
+        return server
+
+    async def _start_http(self, http: "HttpServer") -> None:
+        config = self._config
         if config.http_listen is not None:
             address = await http.start(*without_ipv6(config.http_listen), self._client_tls)
             logger.info("serving HTTP on %s", address)
         if config.metrics_listen is not None:
             address = await http.start_monitoring(*without_ipv6(config.metrics_listen))
             logger.info("serving metrics and probes on %s", address)
-        return http
 
     def _compose(self, loop: asyncio.AbstractEventLoop) -> None:
         self._writer = LogWriter(
@@ -484,7 +505,7 @@ def connections_allowed(listeners: int) -> int:
     """Return the maximum number of client connections for each listener.
 
     Some file descriptors are kept in reserve, because the node stops if it cannot open a snapshot
-    file. The rest are split evenly, because gRPC enforces the limit per listener.
+    file. The rest are split evenly, so that a full client port does not block health probes.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = OPEN_FILES if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES)

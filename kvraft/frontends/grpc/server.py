@@ -1,25 +1,43 @@
 """The default gRPC server: a client listener in front of the libnghttp2 frontend."""
 
 from kvraft.api.services import Services
+from kvraft.frontends.grpc.nghttp2.connection import Connection
 from kvraft.frontends.grpc.nghttp2.frontend import Nghttp2Frontend
 from kvraft.net.client_listener import ClientListener
 from kvraft.net.listener import BindError
+from kvraft.net.protocol_switch import Connect, ProtocolSwitch
 from kvraft.net.tls import Certificates
 
 
 class Nghttp2Server:
     """Serves gRPC on HOST:PORT. After `start`, `address` has the port that was actually bound."""
 
-    def __init__(self, services: Services, address: str, tls: Certificates | None = None) -> None:
+    def __init__(
+        self,
+        services: Services,
+        address: str,
+        tls: Certificates | None = None,
+        *,
+        http: Connect | None = None,
+        close_expired: bool = False,
+    ) -> None:
+        """`http` creates the protocol for HTTP/1.1 connections, which its owner must close.
+
+        With `close_expired`, gRPC connections also end when their client certificate is no longer
+        accepted.
+        """
         self.services, self.address = services, address
         self._frontend = Nghttp2Frontend(services)
-        self._listener = ClientListener(
+        handshake_s = services.limits.handshake_ms / 1000
+        self._switch = ProtocolSwitch(self._frontend.connection, http, handshake_s)
+        self.listener = ClientListener(
             "clients",
-            self._frontend.connection,
+            self._switch.connection,
             limit=services.limits.connections,
-            handshake_s=services.limits.handshake_ms / 1000,
+            handshake_s=handshake_s,
             tls=tls,
-            alpn=("h2",),
+            alpn=self._switch.alpn,
+            is_reviewed=lambda protocol: close_expired or not isinstance(protocol, Connection),
         )
 
     async def start(self) -> None:
@@ -27,10 +45,11 @@ class Nghttp2Server:
         host, _, port = self.address.rpartition(":")
         if not port.isdecimal():
             raise BindError(f"cannot listen for clients on {self.address}: invalid port")
-        self.address = await self._listener.open(host.strip("[]"), int(port))
+        self.address = await self.listener.open(host.strip("[]"), int(port))
 
     async def stop(self, grace_s: float) -> None:
         """Close the streams, give open calls `grace_s` seconds to finish, and stop the server."""
         self.services.stop()
-        await self._listener.close()
+        await self.listener.close()
+        self._switch.close()
         await self._frontend.stop(grace_s)

@@ -1,0 +1,302 @@
+"""The client and HTTP ports of real nodes: TLS settings, HTTP on both ports, and bursts."""
+
+import re
+import resource
+import selectors
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import urllib.request
+from contextlib import ExitStack, suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+from machines import LIMIT_S, Machines
+from waiting import until
+
+from kvraft.node.server import allow_open_files
+from kvraft_chaos.machine import free_ports
+from kvraft_client import Client, KvraftError
+
+pytestmark = pytest.mark.slow
+needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+
+BURST = 1_000
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
+"""The HTTP/2 preface, with an empty SETTINGS frame."""
+PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+class Site:
+    """Nodes with an HTTP port and a metrics port, and certificates for them and their clients."""
+
+    def __init__(self, folder):
+        self.folder, self.authority = folder, trustme.CA()
+        self.machines = Machines(folder, "n1 n2 n3")
+        self.node = self.machines["n1"]
+        ports = (f"127.0.0.1:{port}" for port in free_ports(6))
+        self.http = {name: next(ports) for name in self.machines}
+        self.metrics = {name: next(ports) for name in self.machines}
+        self.authority.cert_pem.write_to_path(folder / "ca.pem")
+        self.ca = {"ca": str(folder / "ca.pem")}
+        own = self.issue("127.0.0.1", key_type=trustme.KeyType.RSA)
+        self.tls = [f"--client-tls-{part}={path}" for part, path in own.items()]
+
+    def issue(self, name, authority=None, **options):
+        """Return the paths `ca`, `cert` and `key` for a new certificate."""
+        issued = (authority or self.authority).issue_cert(name, **options)
+        cert, key = (str(self.folder / f"{name}.{part}") for part in ("pem", "key"))
+        issued.cert_chain_pems[0].write_to_path(cert)
+        issued.private_key_pem.write_to_path(key)
+        return self.ca | {"cert": cert, "key": key}
+
+    def ports(self, name):
+        return ["--http-listen", self.http[name], "--metrics-listen", self.metrics[name]]
+
+    def start_single(self, *flags):
+        self.node.serve("--single", *flags)
+        self.node.says("serving clients")
+
+    def metric(self, sample, name="n1"):
+        with urllib.request.urlopen(f"http://{self.metrics[name]}/metrics") as answer:
+            text = answer.read().decode()
+        return float(re.search(rf"^kvraft_{re.escape(sample)} (.*)", text, re.MULTILINE)[1])
+
+
+@pytest.fixture
+def site(tmp_path):
+    made = Site(tmp_path)
+    yield made
+    made.machines.end()
+    assert not [
+        each.log for each in made.machines.values() if each.process and "Traceback" in each.log
+    ]
+
+
+def curl(url, *flags, files=None):
+    """Return the body, the HTTP version and the status; or curl's error message."""
+    names = {"ca": "--cacert", "cert": "--cert", "key": "--key"}
+    flags += tuple(word for part, path in (files or {}).items() for word in (names[part], path))
+    command = ["curl", "-sS", "--noproxy", "*", "-w", " %{http_version} %{http_code}", *flags, url]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LIMIT_S)
+    return done.stderr or done.stdout
+
+
+def context_of(files, alpn):
+    context = ssl.create_default_context(cafile=files["ca"])
+    context.load_cert_chain(files["cert"], files["key"])
+    context.set_alpn_protocols([alpn])
+    return context
+
+
+def dial(address):
+    host, _, port = address.rpartition(":")
+    return socket.create_connection((host, int(port)), LIMIT_S)
+
+
+# -- HTTP on the client port
+
+
+@needs_curl
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_the_client_port_serves_http_with_the_same_routes_and_checks(site, scheme):
+    files = site.issue("alice") if scheme == "https" else {}
+    site.start_single(*site.ports("n1"), *(site.tls if files else ()))
+    client_port, http_port = (f"{scheme}://{at}" for at in (site.node.endpoint, site.http["n1"]))
+    with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
+        kv.put("a", "from gRPC")
+        for port in client_port, http_port:
+            assert curl(f"{port}/v1/kv/a", files=files) == "from gRPC 1.1 200"
+            assert curl(f"{port}/v1/kv/a", "-H", "Host: evil.test", files=files).endswith(" 421")
+        (large := site.folder / "large").write_text("x" * 900_000)
+        assert curl(f"{client_port}/v1/kv/b", "-T", large, files=files).endswith(" 1.1 201")
+        assert curl(f"{client_port}/v1/kv/b", files=files) == f"{large.read_text()} 1.1 200"
+
+
+@needs_curl
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_without_http_the_client_port_names_the_setting(site, scheme):
+    files = site.issue("alice") if scheme == "https" else {}
+    site.start_single("--metrics-listen", site.metrics["n1"], *(site.tls if files else ()))
+    told = curl(f"{scheme}://{site.node.endpoint}/v1/kv/a", "--http1.1", files=files)
+    assert re.fullmatch(r"(?s).*--http-listen.* 1\.1 400", told)
+
+
+def test_a_stopping_node_ends_http_watches_on_the_client_port_cleanly(site):
+    site.start_single(*site.ports("n1"))
+    site.machines.serve("n1")
+    with dial(site.node.endpoint) as watch, dial(site.node.endpoint) as silent:
+        watch.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert watch.recv(12) == b"HTTP/1.1 200"
+        site.node.stop()
+        with watch.makefile("rb") as rest:
+            assert rest.read().endswith(b"\r\n0\r\n\r\n")
+        assert silent.recv(1) == b""
+    assert site.node.ended() == 0
+
+
+# -- Client certificates
+
+
+def is_served(endpoint, files):
+    with Client(endpoint, timeout=1.0, **files) as kv:
+        try:
+            kv.get("a")
+        except KvraftError as error:
+            assert "certificate" in str(error).lower()  # noqa: PT017
+            return False
+    return True
+
+
+@needs_curl
+@pytest.mark.parametrize(
+    ("server", "auth", "served"),
+    [
+        ("nghttp2", "required", {"alice"}),
+        ("nghttp2", "optional", {"alice", "anonymous"}),
+        ("nghttp2", "none", {"alice", "anonymous", "stranger"}),
+        ("grpcio", "required", {"alice"}),
+        ("grpcio", "none", {"alice", "anonymous", "stranger"}),
+    ],
+)
+def test_client_certificates_are_checked_alike_on_both_ports(site, server, auth, served):
+    tls = site.tls[1:] if auth == "none" else site.tls
+    site.start_single(*site.ports("n1"), *tls, "--grpc-server", server, "--client-tls-auth", auth)
+    clients = {"alice": site.issue("alice"), "stranger": site.issue("stranger", trustme.CA())}
+    clients["anonymous"] = site.ca
+    with Client(site.node.endpoint, timeout=LIMIT_S, **clients["alice"]) as kv:
+        kv.put("a", "1")
+    for name, files in clients.items():
+        if name in served:
+            with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
+                assert kv.get("a") is not None
+        else:
+            assert not is_served(site.node.endpoint, files)
+        told = curl(f"https://{site.http['n1']}/v1/kv/a", files=files)
+        assert told == "1 1.1 200" if name in served else "alert" in told
+    if "anonymous" in served:
+        command = [sys.executable, "-m", "kvraft", "--endpoints", site.node.endpoint]
+        subprocess.run([*command, "--ca", site.ca["ca"], "get", "a"], check=True, timeout=LIMIT_S)
+    else:
+        site.node.says("TLS handshake with 127.0.0.1 failed", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
+
+
+def test_the_peer_port_requires_a_certificate_whatever_the_setting_for_clients(site):
+    peer_tls = [flag.replace("--client-", "--peer-") for flag in site.tls]
+    site.start_single(*site.tls, *peer_tls, "--client-tls-auth", "none")
+    context = ssl.create_default_context(cafile=site.ca["ca"])
+    with context.wrap_socket(dial(site.node.peer), server_hostname="127.0.0.1"):
+        site.node.says("PEER_DID_NOT_RETURN_A_CERTIFICATE")
+
+
+@pytest.mark.parametrize("closes_grpc", [False, True])
+def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, closes_grpc):
+    site.start_single(*site.ports("n1"), *site.tls, f"--client-tls-close-expired={closes_grpc}")
+    files = site.issue("alice", not_after=datetime.now(UTC) + timedelta(seconds=8))
+    context = context_of(files, "http/1.1")
+    with (
+        Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv,
+        context.wrap_socket(dial(site.node.endpoint), server_hostname="127.0.0.1") as http,
+    ):
+        http.sendall(PROBE)
+        kv.put("a", "1")
+        with http.makefile("rb") as response:
+            assert response.read().endswith(b"alive\n")  # returns when the node closes
+        if closes_grpc:
+            with pytest.raises(KvraftError, match=r"(?i)certificate"):
+                until(lambda: kv.get("a", timeout=2.0) is None, LIMIT_S)
+        else:
+            assert kv.get("a") is not None
+
+
+# -- Many connections
+
+
+def test_connections_above_the_limit_are_logged_and_counted(site):
+    limited = ["sh", "-c", 'ulimit -n 158 && exec "$@"', "sh", sys.executable, "-m", "kvraft"]
+    flags = ["--single", "--data-dir", site.node.data, "--listen", site.node.endpoint]
+    with site.node.log_file.open("ab") as log:
+        command = [*limited, "serve", *flags, *site.ports("n1")]
+        site.node.process = subprocess.Popen(command, stdout=log, stderr=log)
+    site.node.says("serving metrics")
+    with ExitStack() as stack:
+        *_, last = (stack.enter_context(dial(site.node.endpoint)) for _ in range(30))
+        assert last.recv(1) == b""
+        assert site.metric('listener_connections{listener="client"}') == 26
+        assert site.metric('connections_refused_total{listener="client"}') == 4
+        assert site.metric('connections_refused_total{listener="http"}') == 0
+    assert site.node.log.count("for clients: the limit of 26 connections is reached") == 1
+    site.machines.serve("n1")
+
+
+class Arrival:
+    """A TLS client whose first message is prepared, so that many can be sent at once."""
+
+    def __init__(self, context, request):
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.session = context.wrap_bio(self.incoming, self.outgoing, server_hostname="127.0.0.1")
+        self.request = request
+        with suppress(ssl.SSLWantReadError):
+            self.session.do_handshake()
+
+    def advance(self, sock):
+        """Process the input, and return whether the node has answered the request."""
+        data = sock.recv(1 << 16)
+        assert data, "the node closed the connection"
+        self.incoming.write(data)
+        try:
+            if self.request:
+                self.session.write(self.request)
+                self.request = b""
+            return bool(self.session.read())
+        except ssl.SSLWantReadError:
+            sock.sendall(self.outgoing.read())
+            return False
+
+
+@pytest.mark.parametrize("listener", ["client", "http"])
+def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
+    allow_open_files()
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 4 * BURST:
+        pytest.skip("the limit on open files is too low")
+    machines, files = list(site.machines.values()), site.issue("alice")
+    for machine in machines:
+        machine.start(machines, *site.ports(machine.name), *site.tls)
+    with ExitStack() as stack:
+        kv = stack.enter_context(
+            Client([each.endpoint for each in machines], timeout=LIMIT_S, **files)
+        )
+        kv.put("a", "1")
+        for machine in machines:
+            machine.says("serving metrics")
+        leader = until(lambda: [each for each in site.machines if site.metric("is_leader", each)])[
+            0
+        ]
+        term = site.metric("term", leader)
+        is_grpc = listener == "client"
+        address = site.machines[leader].endpoint if is_grpc else site.http[leader]
+        context = context_of(files, "h2" if is_grpc else "http/1.1")
+        arrivals = [Arrival(context, PREFACE if is_grpc else PROBE) for _ in range(BURST)]
+        selector = stack.enter_context(selectors.DefaultSelector())
+        for arrival in arrivals:
+            selector.register(stack.enter_context(dial(address)), selectors.EVENT_READ, arrival)
+        for key in selector.get_map().values():
+            key.fileobj.sendall(key.data.outgoing.read())
+
+        kv.get("a")
+        assert len(selector.select(0)) < BURST, "a connected client waited for all handshakes"
+        while selector.get_map():
+            ready = selector.select(LIMIT_S)
+            assert ready
+            for key, _ in ready:
+                if key.data.advance(key.fileobj):
+                    selector.unregister(key.fileobj)
+
+        kv.put("a", "2")
+        until(
+            lambda: site.metric(f'listener_connections{{listener="{listener}"}}', leader) >= BURST
+        )
+        assert [site.metric("term", each) for each in site.machines] == [term] * 3
