@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from time import monotonic
 from typing import Final, NamedTuple, cast
 
 from kvraft.frontends.grpc.nghttp2.calls import Router
@@ -132,14 +133,14 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def _parse(self, data: bytes | memoryview) -> None:
-        began = self._loop.time()
+        began = monotonic()
         self._traffic += len(data)
         self.engine.receive(data, self)
         is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
         if not is_quiet and not self._is_flush_due and self.engine.has_output():
             self.flush_soon()
         self._enforce_budget()
-        self._scheduler.spent_s += self._loop.time() - began
+        self._scheduler.spent_s += monotonic() - began
 
     def on_request(self, stream_id: int, headers: Headers) -> None:
         self._streams[stream_id] = stream = Stream(self, stream_id)
@@ -215,7 +216,7 @@ class Connection(asyncio.BufferedProtocol):
             if stream.call is not None and not stream.call.respond():
                 ready[stream] = None
                 break
-            if ready and self._loop.time() >= until:
+            if ready and monotonic() >= until:
                 break
         self._is_flush_due = False
         self._send()

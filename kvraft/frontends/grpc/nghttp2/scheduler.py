@@ -1,7 +1,8 @@
 """Shares the event loop's time among connections, so that no client can delay Raft's heartbeats."""
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
+from time import monotonic
 from typing import Final, Protocol
 
 LINGER_S: Final = 0.05
@@ -33,7 +34,8 @@ class Scheduler:
         """Time spent on input in the current slice. Connections add to it."""
         self._reading: deque[Work] = deque()
         self._flushing: deque[Work] = deque()
-        self._lingering: set[Work] = set()
+        self._lingering: OrderedDict[Work, float] = OrderedDict()
+        """The time at which each connection must reply to its last ping, earliest first."""
         self._is_scheduled = False
 
     def is_busy(self) -> bool:
@@ -50,13 +52,21 @@ class Scheduler:
             self._schedule()
 
     def linger(self, work: Work) -> None:
-        if not self._lingering:
+        """Call `work.end_lingering` after LINGER_S, instead of at any time requested earlier."""
+        lingering = self._lingering
+        if not lingering:
             self._loop.call_later(LINGER_S, self._end_lingering)
-        self._lingering.add(work)
+        lingering[work] = self._loop.time() + LINGER_S
+        lingering.move_to_end(work)
 
     def _end_lingering(self) -> None:
-        lingering, self._lingering = self._lingering, set()
-        for work in lingering:
+        lingering, now = self._lingering, self._loop.time()
+        while lingering:
+            work = next(iter(lingering))
+            if lingering[work] > now:
+                self._loop.call_later(lingering[work] - now, self._end_lingering)
+                return
+            del lingering[work]
             work.end_lingering()
 
     def _schedule(self) -> None:
@@ -65,15 +75,15 @@ class Scheduler:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        reading, flushing, now = self._reading, self._flushing, self._loop.time
+        reading, flushing = self._reading, self._flushing
         try:
             self.spent_s = 0.0
             while reading and self.spent_s < self._slice_s:
                 reading.popleft().read_backlog()
-            until = now() + self._slice_s
+            until = monotonic() + self._slice_s
             for _ in range(len(flushing)):
                 flushing.popleft().flush(until)
-                if flushing and now() >= until:
+                if flushing and monotonic() >= until:
                     break
         finally:
             self._is_scheduled = False
