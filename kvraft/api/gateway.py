@@ -67,15 +67,15 @@ class Gateway:
         at a past revision need no quorum.
         """
         deadline = context.deadline(self._limits)
-        if self._is_local(options):
+        if options is not LINEARIZABLE and self._is_local(options):
             self._require_member()
             done(partial(self._state, options, None))
             return
         asked_at = self.now()
 
         def confirmed(denied: Denied | None) -> None:
-            if denied is None:
-                self._confirmed_at = max(self._confirmed_at, asked_at)
+            if denied is None and asked_at > self._confirmed_at:
+                self._confirmed_at = asked_at
             done(partial(self._state, options, denied))
 
         self._node.read_barrier(deadline, confirmed, reads)
@@ -207,6 +207,8 @@ class Gateway:
         if denied is not None:
             raise denied_error(denied)
         machine = self._node.machine
+        if options is LINEARIZABLE:
+            return machine
         at = machine.revision
         for field, wanted in (
             ("min_revision", options.min_revision),

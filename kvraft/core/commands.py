@@ -907,9 +907,12 @@ def encode_entry(entry: Entry) -> bytes:
     return assemble_entry(entry.stamp_ms, commands, rebinds=rebinds(entry.commands))
 
 
+_REBINDING = frozenset({MemberDisk, Configure})
+
+
 def rebinds(commands: Iterable[Command]) -> bool:
     """Return whether any of these commands changes the member list or a member's disk ID."""
-    return any(command.__class__ in (MemberDisk, Configure) for command in commands)
+    return not _REBINDING.isdisjoint(map(type, commands))
 
 
 def assemble_entry(

@@ -361,7 +361,7 @@ def bounded_unmet(unmet: Unmet, reply_bytes: int) -> Unmet:
 
 def value_bytes(result: Result | OperationResult) -> int:
     """Return the total size of the values in a result, without encoding the result."""
-    if isinstance(result, PutResult | UpdateResult):  # the hot path
+    if isinstance(result, (PutResult, UpdateResult)):  # the hot path
         entry, previous = result.entry, result.previous
         size = 0 if entry is None else len(entry.value)
         return size if previous is None else size + len(previous.value)

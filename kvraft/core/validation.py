@@ -9,7 +9,6 @@ from math import isfinite
 from typing import assert_never
 
 from kvraft.core.commands import (
-    ABSENT,
     Acquire,
     Action,
     ActionKind,
@@ -525,7 +524,6 @@ def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
 # Each operation is validated and measured separately. The caller checks the total size.
 
 
-_EMPTY = Expect()
 SingleOperation = Put | CompareAndSet | Delete | DeleteRange | Update | Get | GetRange
 
 
@@ -615,9 +613,10 @@ def _attachment(command: Put | CompareAndSet | Update, limits: RequestLimits) ->
 
 
 def _expect(expect: Expect, limits: RequestLimits) -> Refused | None:
-    if expect is ABSENT or expect == ABSENT:
-        return None
-    if expect == _EMPTY:
+    numbers = expect.mod_revision, expect.version, expect.create_revision
+    if expect.value is None and numbers == (None, None, None):
+        if expect.absent:
+            return None
         names = ", ".join(Expect.__match_args__)
         return invalid(f"expect: at least one of {names} must be set, got none")
     if expect.absent:
@@ -790,6 +789,10 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
 def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:
     if isinstance(command, Put) and is_plain(command, limits, extra):
         return None
+    if isinstance(command, CompareAndSet):
+        expect = command.expect
+        if is_plain(command, limits, extra + len(expect.value or b"")):
+            return _expect(expect, limits)
     match command:
         case LeaseGrant():
             return lease_id_refusal(command.lease_id, limits) or not_int64("ttl_ms", command.ttl_ms)
@@ -803,8 +806,6 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
             refused, size = lock_refusal(command, limits), lock_bytes(command)
         case _:
             refused, size = operation_refusal(command, limits), operation_bytes(command)
-    if refused is None and size + extra <= limits.request_bytes:
-        return None
     return refused or too_large("request", size + extra, limits.request_bytes)
 
 

@@ -156,7 +156,9 @@ class Contention:
             asked: Command = command
             if isinstance(command, Request) and command.condition is None:
                 asked = command.mutation
-            if type(asked) in _DECIDING and type(result) not in _UNDECIDED:
+            if type(result) is CasResult and result.succeeded and not self.keys:  # fast path
+                self.decided += 1
+            elif type(asked) in _DECIDING and type(result) not in _UNDECIDED:
                 self._observe(asked, result)
         for change in changes:
             match change.kind:

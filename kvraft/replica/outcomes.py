@@ -63,6 +63,11 @@ therefore fires at most 20 ms late, and never early.
 """
 
 
+def bucket_of(deadline: float) -> float:
+    """Return the number of a deadline's bucket, which is infinite for an infinite deadline."""
+    return deadline if deadline == math.inf else math.ceil(deadline * BUCKETS_PER_S)
+
+
 class Dated(Protocol):
     """An object with a deadline, in seconds of the node's monotonic clock."""
 

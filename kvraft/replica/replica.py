@@ -65,11 +65,11 @@ from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import (
     Answer,
     BarrierDone,
-    Caller,
     Deadlines,
     Denied,
     Done,
     Expiring,
+    bucket_of,
     expire,
 )
 from kvraft.replica.reconfiguration import BUSY, Reconfiguration
@@ -86,14 +86,21 @@ from kvraft.replica.watches import Alarm, WatchHub
 # A read changes nothing, so every failed read has the outcome NOT_APPLIED.
 
 
-class _Reader(Caller[Denied | None]):
-    """A group of reads with the same deadline that wait for the same read barrier."""
+class _ReadGroup:
+    """Consecutive reads that wait for the same read barrier, and time out together."""
 
-    __slots__ = ("reads",)
+    __slots__ = ("bucket", "callbacks", "deadline", "reads")
 
-    def __init__(self, deadline: float, done: BarrierDone, reads: int) -> None:
-        super().__init__(deadline, done)
-        self.reads = reads
+    def __init__(self, deadline: float) -> None:
+        self.deadline, self.bucket = deadline, bucket_of(deadline)
+        self.callbacks: list[BarrierDone] = []
+        self.reads = 0
+
+    def finish(self, denied: Denied | None) -> None:
+        """Call the callbacks that have not been called yet."""
+        callbacks, self.callbacks = self.callbacks, []
+        for done in callbacks:
+            done(denied)
 
 
 class Readers:
@@ -103,10 +110,9 @@ class Readers:
         self._consensus = consensus
         self._limits = limits
         self._timings = timings
-        self.waiting: list[_Reader] = []
+        self.waiting: list[_ReadGroup] = []
         """Reads that are waiting for the next read barrier to start."""
-        self._rounds: list[list[_Reader]] = []
-        self.deadlines: Deadlines[_Reader] = Deadlines()
+        self.deadlines: Deadlines[_ReadGroup] = Deadlines()
         self._count = 0
         self.barriers = 0
 
@@ -119,33 +125,35 @@ class Readers:
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
             return
         self._count += reads
-        reader = _Reader(deadline, done, reads)
-        self.waiting.append(reader)
-        self.deadlines.add(reader)
+        group = self.waiting[-1] if self.waiting else None
+        if group is None or not group.callbacks or group.bucket != bucket_of(deadline):
+            group = _ReadGroup(deadline)
+            self.waiting.append(group)
+            self.deadlines.add(group)
+        group.callbacks.append(done)
+        group.reads += reads
 
     def flush(self) -> None:
         """Start one read barrier for all waiting reads. At least one read must be waiting."""
-        group, self.waiting = self.waiting, []
-        self._rounds.append(group)
+        groups, self.waiting = self.waiting, []
         self.barriers += 1
         began = self._timings.now()
 
         def done(failure: Failure | None) -> None:
-            self._rounds.remove(group)
-            self._count -= sum([reader.reads for reader in group])
+            self._count -= sum([group.reads for group in groups])
             denied = None if failure is None else self._no_round(failure)
             if denied is None:
                 self._timings.on_confirmed(began)
-            for reader in group:
-                self.deadlines.discard(reader)
-                reader.finish(denied)
+            for group in groups:
+                self.deadlines.discard(group)
+                group.finish(denied)
 
         self._consensus.read_barrier(done)
 
     def expire(self, now: float) -> None:
-        for reader in self.deadlines.take_due(now):
+        for group in self.deadlines.take_due(now):
             text = "the deadline passed before a quorum confirmed the read"
-            reader.finish(Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text))
+            group.finish(Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text))
 
     def _no_round(self, failure: Failure) -> Denied:
         text, retry_ms = f"no quorum confirmed the read: {failure.value}", self._limits.retry_ms
@@ -180,6 +188,7 @@ class Environment(Alarm, Protocol):
 
 OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
 """Commands that the leader proposes without a client request."""
+_MEMBER_RESULTS = (MemberResult, UpgradeResult, NameResult)
 
 
 class Replica:
@@ -551,7 +560,7 @@ class Replica:
         self.locks.feed(entry.commands)
         self.contention.observe(entry.commands, results, machine.lock_changes)
         for result in results:
-            if isinstance(result, MemberResult | UpgradeResult | NameResult):
+            if isinstance(result, _MEMBER_RESULTS):
                 self._members_changed()
             elif isinstance(result, LimitsResult):
                 self._update_limits()

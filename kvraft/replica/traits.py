@@ -78,14 +78,12 @@ class EntryCosts:
             if command.condition is not None:
                 condition = self._condition(command.condition)
             command = command.mutation
-        match command:
-            case Put() | CompareAndSet():  # fast path
-                key = command.key
-                self._given[key] = self._given.get(key, 0) + len(command.value)
-                return condition + 1
-            case _:
-                cost = TRAITS[command.__class__].cost
-                return condition + (1 if cost is None else cost(self, command))
+        if isinstance(command, (Put, CompareAndSet)):  # fast path
+            key = command.key
+            self._given[key] = self._given.get(key, 0) + len(command.value)
+            return condition + 1
+        cost = TRAITS[command.__class__].cost
+        return condition + (1 if cost is None else cost(self, command))
 
     def txn(self, command: Txn) -> int:
         """Return a transaction's cost. Both branches count, because either branch may run."""

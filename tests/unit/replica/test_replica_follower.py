@@ -1,5 +1,7 @@
 """A follower's side: forwarding once, its certainty, reads, and messages nobody expects."""
 
+from functools import partial
+
 import pytest
 
 from kvraft.consensus.interface import Failure
@@ -275,6 +277,24 @@ def test_a_read_past_its_deadline_is_answered_once(follower):
     follower.consensus.barriers[0](None)
 
     assert [outcome.reason for outcome in outcomes] == [Reason.DEADLINE]
+
+
+def test_reads_that_share_a_barrier_keep_their_own_deadlines(follower):
+    outcomes: dict = {}
+    for number, more_s in enumerate((0.0, 0.0, 3.0, 0.0, float("inf"))):
+        follower.replica.read_barrier(
+            follower.deadline + more_s, partial(outcomes.__setitem__, number)
+        )
+    follower.tick()
+    follower.tick(seconds=6.0)
+    assert {number: each.reason for number, each in outcomes.items()} == dict.fromkeys(
+        (0, 1, 3), Reason.DEADLINE
+    )
+
+    (barrier,) = follower.consensus.barriers
+    barrier(None)
+
+    assert [number for number, each in outcomes.items() if each is None] == [2, 4]
 
 
 def test_a_read_without_a_quorum_is_refused_at_once(follower):
