@@ -19,8 +19,8 @@ logger = logging.getLogger("kvraft")
 
 BACKLOG: Final = 4_096
 """Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
-ACCEPTS: Final = 32
-"""Maximum number of connections accepted in one loop iteration. They take about 5 ms."""
+BATCH: Final = 32
+"""Maximum number of connections that are accepted, or retired, in one loop iteration."""
 REVIEW_S: Final = 5.0
 """Interval between checks of the certificates of connected clients."""
 LOG_S: Final = 60.0
@@ -100,7 +100,10 @@ class ClientListener:
         return len(self._sockets)
 
     async def open(self, host: str, port: int) -> str:
-        """Start listening and return the address with the actual port, or raise BindError."""
+        """Start listening and return the address with the actual port, or raise BindError.
+
+        An empty host means all IPv4 and IPv6 addresses.
+        """
         shown = f"[{host}]" if ":" in host else host
         try:
             sockets = await open_sockets(host, port, backlog=BACKLOG)
@@ -113,7 +116,7 @@ class ClientListener:
                 context, self._connect, self._handshake_s, shared_pacer(), self._handshake_failed
             )
             self._reviewing = asyncio.create_task(self._review(self._tls))
-        self._listener = Listener(sockets, self._admit, self._failed, batch=ACCEPTS)
+        self._listener = Listener(sockets, self._admit, self._failed, batch=BATCH)
         return f"{shown}:{self._listener.port}"
 
     async def close(self) -> None:
@@ -175,11 +178,20 @@ class ClientListener:
         while True:
             await asyncio.sleep(REVIEW_S)
             now, authorities = time.time(), tls.accepting(self._alpn).authorities
-            for sock, shown in list(self._verified.items()):
-                if shown.end < now or not shown.authorities <= authorities:
-                    del self._verified[sock]
-                    if self._is_reviewed(protocol := shown.transport.get_protocol()):
-                        cast("Retiring", protocol).retire()
+            ended = [
+                sock
+                for sock, shown in self._verified.items()
+                if shown.end < now or not shown.authorities <= authorities
+            ]
+            for number, sock in enumerate(ended, 1):
+                self._retire(sock)
+                if number % BATCH == 0:  # thousands of clients may share one certificate
+                    await asyncio.sleep(0)
+
+    def _retire(self, sock: _Socket) -> None:
+        shown = self._verified.pop(sock, None)
+        if shown and self._is_reviewed(protocol := shown.transport.get_protocol()):
+            cast("Retiring", protocol).retire()
 
     def _failed(self, error: OSError) -> None:
         self._warn("accept", f"cannot accept connections for {self._use}: {error.strerror}")

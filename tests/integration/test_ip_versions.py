@@ -15,13 +15,14 @@ SCRIPT = """
 import subprocess, sys, time, urllib.request
 from kvraft_client import Client
 
-data, *hosts = sys.argv[1:]
+data, wildcard, *hosts = sys.argv[1:]
 peers = ",".join(f"n{n}={hosts[n % len(hosts)]}:40{n}0" for n in (1, 2, 3))
 nodes = [
     subprocess.Popen([
         sys.executable, "-m", "kvraft", "serve", f"--name=n{n}", f"--data-dir={data}/n{n}",
         f"--peers={peers}", "--rejoin=false", f"--peer-listen=[::]:40{n}0",
-        f"--listen=[::]:40{n}1", f"--http-listen=[::]:40{n}2", f"--metrics-listen=[::]:40{n}3",
+        f"--listen={wildcard}:40{n}1", f"--http-listen=[::]:40{n}2",
+        f"--metrics-listen=[::]:40{n}3",
     ])
     for n in (1, 2, 3)
 ]
@@ -52,6 +53,7 @@ finally:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("wildcard", ["[::]", "0.0.0.0"])
 @pytest.mark.parametrize(
     ("commands", "hosts"),
     [
@@ -61,11 +63,21 @@ finally:
     ],
     ids=["IPv4 only", "IPv6 only", "dual stack"],
 )
-def test_a_cluster_that_listens_on_the_ipv6_wildcard_serves(tmp_path, commands, hosts):
+def test_a_cluster_that_listens_on_the_ipv6_wildcard_serves(tmp_path, commands, hosts, wildcard):
+    """On the client port, 0.0.0.0 includes IPv6 too."""
     apart = ["unshare", "--net", "--map-root-user", "sh", "-c"]
     setup = " && ".join(["ip link set lo up", *commands])
     if not shutil.which("unshare") or subprocess.run([*apart, setup], check=False).returncode:
         pytest.skip("this user cannot configure a network namespace")
-    words = [f'{setup} && exec "$@"', "sh", sys.executable, "-c", SCRIPT, str(tmp_path), *hosts]
+    words = [
+        f'{setup} && exec "$@"',
+        "sh",
+        sys.executable,
+        "-c",
+        SCRIPT,
+        str(tmp_path),
+        wildcard,
+        *hosts,
+    ]
     done = subprocess.run([*apart, *words], check=False, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

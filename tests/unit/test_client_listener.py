@@ -208,7 +208,7 @@ async def test_a_burst_is_accepted_in_batches():
         for _ in range(10):
             await asyncio.sleep(0)
             counts.append(port.listener.connections)
-        assert (min(filter(None, counts)), counts[-1]) == (client_listener.ACCEPTS, 200)
+        assert (min(filter(None, counts)), counts[-1]) == (client_listener.BATCH, 200)
 
 
 async def test_closing_ends_handshakes_but_not_established_connections(tls):
@@ -340,6 +340,22 @@ async def test_only_reviewed_protocols_are_retired_when_a_certificate_expires(tl
         monkeypatch.setattr(client_listener.time, "time", lambda: end.timestamp() + 1)
         assert await clients[2].read() == b""
         assert [each.transport.is_closing() for each in port.protocols] == [False, False, True]
+
+
+async def test_many_connections_are_retired_over_several_iterations(tls, monkeypatch):
+    monkeypatch.setattr(client_listener, "REVIEW_S", 0.01)
+    monkeypatch.setattr(client_listener, "BATCH", 2)
+    async with listening(tls) as port:
+        for _ in range(5):
+            await TlsClient(port, AUTHORITY.issue_cert("client")).shake()
+        await until(lambda: len(port.protocols) == 5)
+        monkeypatch.setattr(client_listener.time, "time", lambda: 1e12)
+        counts = {0}
+        async with asyncio.timeout(20):
+            while 5 not in counts:
+                await asyncio.sleep(0)
+                counts.add(sum(each.transport.is_closing() for each in port.protocols))
+        assert counts == {0, 2, 4, 5}
 
 
 # -- Pacing

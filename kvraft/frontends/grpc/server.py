@@ -1,5 +1,7 @@
 """The default gRPC server: a client listener in front of the libnghttp2 frontend."""
 
+from contextlib import suppress
+
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.nghttp2.connection import Connection
 from kvraft.frontends.grpc.nghttp2.frontend import Nghttp2Frontend
@@ -45,6 +47,10 @@ class Nghttp2Server:
         host, _, port = self.address.rpartition(":")
         if not port.isdecimal():
             raise BindError(f"cannot listen for clients on {self.address}: invalid port")
+        if host == "0.0.0.0":  # noqa: S104 - as with grpcio, it includes IPv6 where possible
+            with suppress(BindError):
+                self.address = host + await self.listener.open("", int(port))
+                return
         self.address = await self.listener.open(host.strip("[]"), int(port))
 
     async def stop(self, grace_s: float) -> None:
