@@ -123,6 +123,7 @@ class TlsClient:
     def __init__(self, port, certificate=None, alpn=(), version=ssl.TLSVersion.TLSv1_3):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.maximum_version = version
+        context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # require close_notify
         AUTHORITY.configure_trust(context)
         if certificate is not None:
             certificate.configure_cert(context)
