@@ -1,9 +1,9 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks containers versions lint coverage chaos calls bench simulate protos docs clean
+.PHONY: help up down test smoke slow quick frameworks interop containers versions lint coverage chaos calls bench simulate protos docs clean
 
 BIN := .venv/bin
-IGNORED := --ignore tests/frameworks --ignore tests/containers
+IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
 help: ## list the targets
@@ -50,6 +50,10 @@ quick: ## run only the fast unit and property tests
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 2 --dist worksteal tests/frameworks
+
+interop: ## test real nodes with the gRPC libraries of Python, Go, Node.js and Java, grpcurl, nginx and released clients
+	@scripts/bootstrap.sh dev
+	@$(BIN)/pytest -q tests/interop
 
 containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_TEST_KUBE_CONTEXT is set
 	@scripts/bootstrap.sh dev

@@ -50,7 +50,6 @@ class Fronts(NamedTuple):
 @contextmanager
 def in_front_of(addresses: Sequence[str], folder: Path) -> Iterator[Fronts]:
     """Run nginx as the manual shows it, before these three."""
-    assert BINARY is not None
     (shown,) = re.findall(r"^```nginx\n(.*?)^```", MANUAL.read_text(), re.MULTILINE | re.DOTALL)
     ports = free_ports(2)
     changes = {f"10.0.0.{number}:4381": each for number, each in enumerate(addresses, 1)}
@@ -58,13 +57,22 @@ def in_front_of(addresses: Sequence[str], folder: Path) -> Iterator[Fronts]:
         assert shown.count(old) == 1
         shown = shown.replace(old, new)
     paths = " ".join(f"{name}_temp_path {folder}/{name};" for name in PATHS)
-    settings = folder / "nginx.conf"
-    settings.write_text(FRAME.format(folder=folder, paths=paths, shown=shown, port=ports[1]))
-    with subprocess.Popen([BINARY, "-p", folder, "-c", settings, "-e", "stderr"]) as process:
+    settings = FRAME.format(folder=folder, paths=paths, shown=shown, port=ports[1])
+    with running(settings, folder, ports[1]):
+        yield Fronts(*(f"127.0.0.1:{port}" for port in ports))
+
+
+@contextmanager
+def running(settings: str, folder: Path, port: int) -> Iterator[None]:
+    """Run nginx with these settings, and wait until it listens on the port."""
+    assert BINARY is not None
+    file = folder / "nginx.conf"
+    file.write_text(settings)
+    with subprocess.Popen([BINARY, "-p", folder, "-c", file, "-e", "stderr"]) as process:
         try:
-            while not is_open(ports[1]):
+            while not is_open(port):
                 assert process.poll() is None, "nginx does not take these settings"
-            yield Fronts(*(f"127.0.0.1:{port}" for port in ports))
+            yield
         finally:
             process.terminate()
 
