@@ -17,8 +17,8 @@ from waiting import until
 from kvraft_chaos.machine import free_ports
 
 CLUSTER = "shop"
-NODES = ("plain", "tls", "plain-http", "tls-http")
-"""The configurations. With `http`, the client port also serves HTTP/1.1."""
+NODES = ("plain", "tls", "plain-http", "tls-http", "tls-grpcio")
+"""The configurations. `http` adds HTTP/1.1 to the client port; `grpcio` selects that server."""
 PROXIES = {"nginx-plain": "plain-http", "nginx-tls": "tls-http"}
 """The node behind each nginx."""
 NGINX = """
@@ -106,6 +106,11 @@ class Node:
         with build_opener(ProxyHandler({})).open(self._metrics, timeout=LIMIT_S) as response:
             (value,) = re.findall(rf"^kvraft_{name} (.+)$", response.read().decode(), re.MULTILINE)
         return float(value)
+
+    def connections(self) -> set[str]:
+        """Return the origins of the connections to the client port, also recently closed ones."""
+        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+        return {row[2] for row in rows if row[1].endswith(f":{port_of(self.target):04X}")}
 
     def _is_leader(self) -> bool:
         assert self._process.poll() is None, self._log.read_text()

@@ -2,6 +2,7 @@
 
 import random
 import time
+from collections import Counter
 from functools import partial
 from uuid import uuid4
 
@@ -202,6 +203,17 @@ def test_many_calls_share_a_connection(call, key):
         cancel(watch)
 
 
+@pytest.mark.parametrize("proxy", PROXIES)
+def test_nginx_reuses_its_connections(proxy, caller_of, node_of, key):
+    call, node = caller_of("grpcio-newest", proxy), node_of(proxy)
+    before = node.connections()
+    for _ in range(20):
+        call(PUT, PutRequest(key=key)).result()
+        assert call(PUT, PutRequest()).status().code is StatusCode.INVALID_ARGUMENT
+
+    assert len(node.connections() - before) < 10  # nginx drops a connection that gets a late frame
+
+
 def test_health(call):
     check, serving = "grpc.health.v1.Health/Check", HealthCheckResponse.SERVING
     assert call(check, HealthCheckRequest()).result().status == serving  # a message of zero bytes
@@ -234,10 +246,17 @@ def test_clients_continue_after_a_graceful_restart(configuration, node_of, calle
     keepalives = [call(KEEP_ALIVE, KeepAliveRequest(lease_id=1)) for call in callers]
     for stream in keepalives:
         stream.response()
+    busy = [call(PUT, PutRequest(key=key + b"/busy")) for _ in range(30) for call in callers]
 
     node.stop()
     node.start()
 
+    codes = Counter(put.status(after_responses=True).code for put in busy)
+    assert codes.keys() <= {StatusCode.OK, StatusCode.UNAVAILABLE}
+    assert (
+        callers[0](GET, GetRequest(key=key + b"/busy")).result().entry.version
+        >= codes[StatusCode.OK]
+    )
     for stream in (*watches, *keepalives):
         status = stream.status()
         assert (status.code, status.info.reason) == (StatusCode.UNAVAILABLE, "SHUTTING_DOWN")
