@@ -60,8 +60,8 @@ def test_calls_and_streams(grpcurl):
     assert json.loads(grpcurl("grpc.health.v1.Health/Check")) == {"status": "SERVING"}
 
     granted = json.loads(grpcurl("kvraft.v1.LeaseService/Grant", {"ttl_ms": 600_000}))
-    renewed = grpcurl("kvraft.v1.LeaseService/KeepAlive", *[{"lease_id": granted["leaseId"]}] * 3)
-    assert renewed.count('"ttlMs": "600000"') == 3
+    renewed = grpcurl("kvraft.v1.LeaseService/KeepAlive", *[{"lease_id": granted["lease_id"]}] * 3)
+    assert renewed.count('"ttl_ms": "600000"') == 3
 
 
 def test_an_error_is_shown_with_its_details(grpcurl):

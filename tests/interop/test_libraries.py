@@ -252,6 +252,8 @@ def test_clients_continue_after_a_graceful_restart(configuration, node_of, calle
     node.start()
 
     codes = Counter(put.status(after_responses=True).code for put in busy)
+    if "grpcio" in configuration:  # that server cancels the calls that it has not accepted yet
+        del codes[StatusCode.CANCELLED]
     assert codes.keys() <= {StatusCode.OK, StatusCode.UNAVAILABLE}
     assert (
         callers[0](GET, GetRequest(key=key + b"/busy")).result().entry.version
