@@ -227,15 +227,16 @@ class Connection(asyncio.BufferedProtocol):
             return
         if not self._is_full:
             self._is_lingering = False
-            self._traffic += engine.send(self._transport.write, self)
+            if self._half_open:
+                self._send_with_resets()
+            else:
+                self._traffic += engine.send(self._transport.write, self)
         self._update_unsent()
         self._enforce_budget()
         if self._is_full:
             return
         if engine.has_output() or (self._ready and self._unsent_replies < UNREAD_REPLY_BYTES):
             self.flush_soon()
-        if self._half_open and not engine.has_output():
-            self._reset_half_open()
 
     def _update_unsent(self) -> None:
         for stream in self.written:
@@ -261,12 +262,25 @@ class Connection(asyncio.BufferedProtocol):
         """Tell the client to stop sending, but only after the status, which a reset overtakes."""
         self._half_open.add(stream)
 
+    def _send_with_resets(self) -> None:
+        """Send each status and the reset of its stream in one write.
+
+        nginx reuses a connection as soon as it has a status. A reset that arrived later would
+        fail the next call on that connection.
+        """
+        parts: list[bytes] = []
+        self._traffic += self.engine.send(parts.append, self)
+        if not self.engine.has_output():
+            self._reset_half_open()
+            self._traffic += self.engine.send(parts.append, self)
+        if parts and not self._transport.is_closing():
+            self._transport.write(b"".join(parts))
+
     def _reset_half_open(self) -> None:
         for stream in tuple(self._half_open):
             if not (stream.has_headers and self.engine.is_blocked(stream.id)):
                 self._half_open.discard(stream)
                 self.engine.reset(stream.id, NO_ERROR)
-                self.flush_soon()
 
     def discard_output(self, stream: Stream, code: int) -> None:
         """Reset a stream. The engine frees the stream's data only when the reset is sent."""
