@@ -13,32 +13,33 @@ from kvraft.frontends.grpc.server import Nghttp2Server
 class NamedNodes:
     """Serves nodes, and addresses that can be led to other nodes."""
 
-    def __init__(self):
+    def __init__(self, frontend=Nghttp2Server):
+        self._frontend = frontend
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()
         self._servers, self._relays = [], []
 
-    def _run(self, work):
+    def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
 
-    def start(self, cluster_name, cluster_id=0x1234):
-        """Start a node; return it, with its `endpoint`."""
-        return self._run(self._start(cluster_name, cluster_id))
+    def start(self, cluster_name, cluster_id=0x1234, limits=LIGHT):
+        """Start a node; return it, with its `server` and `endpoint`."""
+        return self.run(self._start(cluster_name, cluster_id, limits))
 
-    async def _start(self, cluster_name, cluster_id):
+    async def _start(self, cluster_name, cluster_id, limits):
         node = ScriptedNode()
         node.form()
         node.machine.cluster_id, node.cluster_name = cluster_id, cluster_name
-        server = Nghttp2Server(Services(node, limits=LIGHT), "127.0.0.1:0")
+        server = self._frontend(Services(node, limits=limits), "127.0.0.1:0")
         await server.start()
         self._servers.append(server)
-        node.endpoint = server.address
+        node.server, node.endpoint = server, server.address
         return node
 
     def address(self, endpoint):
         """Return an address that leads to a node, and can lead elsewhere later."""
-        return self._run(self._relay(endpoint))
+        return self.run(self._relay(endpoint))
 
     async def _relay(self, endpoint):
         relay = Relay(endpoint, self._loop)
@@ -49,7 +50,7 @@ class NamedNodes:
 
     def stop(self):
         """End all of them."""
-        self._run(self._end())
+        self.run(self._end())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()

@@ -31,6 +31,10 @@ class AioCall(ABC):
     def cancel(self) -> bool:
         """Cancel the call from the client's side."""
 
+    def add_done_callback(self, callback: Callable[[Any], None]) -> None:
+        """Ignore the callback, which only protects the status from grpcio's failed writes."""
+        del callback
+
     def heard(self, data: Any) -> None:
         """Queue a response message from the node for `read`."""
         if not self.is_over:

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import grpc
 from waiting import until
 
 from kvraft.v1 import kv_pb2, lock_pb2
@@ -45,14 +44,18 @@ def test_no_reply_is_skipped_on_threads():
 def test_no_reply_is_skipped_on_an_event_loop():
     class Call:
         def __init__(self):
-            self.left, self.asked = [*MESSAGES, grpc.aio.EOF], asyncio.Event()
+            self.left, self.asked = [*MESSAGES], asyncio.Event()
 
         async def write(self, _):
             self.asked.set()
 
-        async def read(self):
+        async def __aiter__(self):
             await self.asked.wait()
-            return self.left.pop(0)
+            while self.left:
+                yield self.left.pop(0)
+
+        def add_done_callback(self, _):
+            pass
 
         def cancel(self):
             pass

@@ -11,6 +11,7 @@ from kvraft.api.services import Method, Services
 from kvraft.api.unary import DataCall
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.nghttp2.engine import Headers
+from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
 from kvraft.frontends.grpc.nghttp2.stream import Stream
 from kvraft.frontends.grpc.standard import all_methods
@@ -58,15 +59,18 @@ class Router:
     def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
         fields = dict(headers)
-        method = self._methods.get(fields.get(b":path", b""))
-        refusal = self._refusal(fields)
-        if refusal is not None or method is None:
-            stream.end(refusal or METHOD_NOT_FOUND)
+        if (refusal := _unreadable(fields)) is not None:
+            stream.end(refusal)
             return
         if (timeout := fields.get(b"grpc-timeout")) is not None:
             digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
             if unit and digits.isdigit() and len(digits) <= 18:
                 stream.deadline = received_at + int(digits) * unit
+        method = self._methods.get(fields.get(b":path", b""))
+        is_full = self.open_streams > self._stream_limit
+        if is_full or method is None:
+            fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
+            return
         metadata: Metadata = ()
         if _CLUSTER_KEY in fields and method.checks_cluster:
             names = (value for key, value in headers if key == _CLUSTER_KEY)
@@ -78,15 +82,17 @@ class Router:
         if method.streams_requests:
             call.start(call)
 
-    def _refusal(self, fields: dict[bytes, bytes]) -> Status | None:
-        # Browsers can send other content types to any site without asking for permission.
-        kind = fields.get(b"content-type", b"")
-        is_grpc = kind == _GRPC or kind.startswith((_GRPC + b"+", _GRPC + b";"))
-        if not is_grpc or fields.get(b":method") != b"POST":
-            return NOT_GRPC
-        if (encoding := fields.get(b"grpc-encoding", b"identity")) != b"identity":
-            return compression_disabled(encoding.decode("latin-1"))
-        return TOO_MANY_CALLS if self.open_streams > self._stream_limit else None
+
+def _unreadable(fields: dict[bytes, bytes]) -> Status | None:
+    """Return the error for a request whose body is not a sequence of plain gRPC messages."""
+    # Browsers can send other content types to any site without asking for permission.
+    kind = fields.get(b"content-type", b"")
+    is_grpc = kind == _GRPC or kind.startswith((_GRPC + b"+", _GRPC + b";"))
+    if not is_grpc or fields.get(b":method") != b"POST":
+        return NOT_GRPC
+    if (encoding := fields.get(b"grpc-encoding", b"identity")) != b"identity":
+        return compression_disabled(encoding.decode("latin-1"))
+    return None
 
 
 class _Call:
@@ -117,12 +123,11 @@ class _Call:
         timeout = None if deadline is None else deadline - router.loop.time()
         return context_of(router.services, self._caller, self._metadata, timeout)
 
-    def _fail(self, error: Exception) -> None:
+    def _status_of(self, error: Exception) -> Status:
         if isinstance(error, CallError | StatusError):
-            self._stream.end(status_for(self._router.services, error))
-        else:  # a bug in a handler fails only this call
-            logger.error("a gRPC call failed", exc_info=error)
-            self._stream.end(unexpected(error))
+            return status_for(self._router.services, error)
+        logger.error("a gRPC call failed", exc_info=error)  # a handler's bug fails only this call
+        return unexpected(error)
 
 
 class _DataCall(_Call):
@@ -141,7 +146,7 @@ class _DataCall(_Call):
             self._is_started = True
             self._call.start(request, context)
         except Exception as error:  # noqa: BLE001
-            self._fail(error)
+            self._stream.end(self._status_of(error))
 
     def respond(self) -> bool:
         try:
@@ -149,7 +154,7 @@ class _DataCall(_Call):
                 return False
             self._stream.write(response.SerializeToString())
         except Exception as error:  # noqa: BLE001
-            self._fail(error)
+            self._stream.end(self._status_of(error))
         else:
             self._stream.end()
         return True
@@ -168,6 +173,7 @@ class _TaskCall(_Call):
     _requests: deque[bytes | None]
     """The messages that the handler has not read yet. None marks the end of the requests."""
     _messages = 0
+    _has_request = False
 
     def start(self, request: Any) -> None:
         router, stream = self._router, self._stream
@@ -183,6 +189,7 @@ class _TaskCall(_Call):
     def on_message(self, data: bytes) -> None:
         self._router.scheduler.spent_s += min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S)
         if self._method.streams_requests:
+            self._has_request = True
             self._stream.retain(len(data) + MESSAGE_OVERHEAD_BYTES)
             if self._arrival is None:
                 self._stream.pause()
@@ -220,7 +227,10 @@ class _TaskCall(_Call):
                 stream.write(method.encode(await method.handler(request, context)))
         except Exception as error:  # noqa: BLE001
             self._task = None
-            self._fail(error)
+            if method.streams_requests:
+                fail_when_silent(stream, self._status_of(error), has_sent=self._has_request)
+            else:
+                stream.end(self._status_of(error))
         else:
             self._task = None
             stream.end()

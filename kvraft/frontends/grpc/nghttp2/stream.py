@@ -72,7 +72,6 @@ class Stream:
 
     __slots__ = (
         "_is_paused",
-        "_is_request_complete",
         "_largest",
         "_link",
         "_partial",
@@ -84,6 +83,7 @@ class Stream:
         "has_ended",
         "has_headers",
         "id",
+        "is_request_complete",
         "is_unary",
         "unsent",
     )
@@ -95,7 +95,7 @@ class Stream:
         """The client's deadline on the event loop's clock."""
         self.unsent = self._largest = self._retained = self._unacknowledged = 0
         self.is_unary = self.has_headers = self.has_ended = False
-        self._is_paused = self._is_request_complete = False
+        self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
 
@@ -135,7 +135,7 @@ class Stream:
         self._record()
 
     def receive_end(self) -> None:
-        self._is_request_complete = True
+        self.is_request_complete = True
         if self._partial:
             self.end(ENDS_INSIDE_MESSAGE)
         elif self.call is not None:
@@ -216,7 +216,7 @@ class Stream:
         else:
             http = (b":status", b"%d" % (200 if status is None else status.http_status))
             link.engine.send_headers(self.id, (http, *_CONTENT, *trailers), is_last=True)
-        if not self._is_request_complete:
+        if not self.is_request_complete:
             link.reset_after_status(self)
         link.flush_soon()
         self._stop_call()
