@@ -12,11 +12,10 @@ import pytest
 import pytest_asyncio
 from google.protobuf.message import Message
 from service_node import ScriptedNode
-from service_wire import Wire
+from service_wire import FRONTENDS, Wire
 
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -32,11 +31,11 @@ METHODS = [
 ]
 
 
-@pytest_asyncio.fixture
-async def wire() -> AsyncIterator[Wire]:
+@pytest_asyncio.fixture(params=FRONTENDS)
+async def wire(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
     node = ScriptedNode()
     node.form()
-    server = Nghttp2Server(Services(node), "127.0.0.1:0")
+    server = request.param(Services(node), "127.0.0.1:0")
     await server.start()
     # A node stops on what nobody caught, so no stranger may bring that about.
     uncaught: list[str] = []

@@ -9,6 +9,7 @@ import grpc.aio
 import pytest
 from service_node import ScriptedNode
 
+from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import (
     cluster_pb2_grpc,
@@ -20,13 +21,20 @@ from kvraft.v1 import (
     watch_pb2_grpc,
 )
 
+FRONTENDS = (
+    pytest.param(Nghttp2Server, id="nghttp2"),
+    pytest.param(GrpcioServer, id="grpcio", marks=pytest.mark.slow),
+)
+"""Parameters for a fixture that runs its tests against both gRPC servers."""
+Frontend = type[Nghttp2Server] | type[GrpcioServer]
+
 
 @dataclass
 class Wire:
     """A server, a channel to it, and its stubs."""
 
     node: ScriptedNode
-    server: Nghttp2Server
+    server: Nghttp2Server | GrpcioServer
     channel: grpc.aio.Channel
 
     def __post_init__(self) -> None:

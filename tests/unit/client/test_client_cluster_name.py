@@ -3,15 +3,16 @@
 import pytest
 from named_node import NamedNodes
 from own_time import own_time
+from service_wire import FRONTENDS
 
 from kvraft.formats.cluster_name import abbreviated
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.errors import UpgradePending
 
 
-@pytest.fixture(scope="module")
-def nodes():
-    found = NamedNodes()
+@pytest.fixture(scope="module", params=FRONTENDS)
+def nodes(request):
+    found = NamedNodes(request.param)
     yield found
     found.stop()
 

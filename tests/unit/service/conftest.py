@@ -1,4 +1,4 @@
-"""A real gRPC server on loopback before a scripted node."""
+"""A real gRPC server on loopback before a scripted node. Tests run against both servers."""
 
 from collections.abc import AsyncIterator
 
@@ -6,12 +6,11 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from service_node import LIGHT, ScriptedNode
-from service_wire import Wire
+from service_wire import FRONTENDS, Frontend, Wire
 from steady_loop import steady
 
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
-from kvraft.frontends.grpc.server import Nghttp2Server
 
 
 @pytest.fixture
@@ -26,10 +25,17 @@ def limits() -> ServiceLimits:
     return LIGHT
 
 
+@pytest.fixture(params=FRONTENDS)
+def frontend(request: pytest.FixtureRequest) -> Frontend:
+    return request.param
+
+
 @pytest_asyncio.fixture
-async def wire(node: ScriptedNode, limits: ServiceLimits) -> AsyncIterator[Wire]:
+async def wire(
+    frontend: Frontend, node: ScriptedNode, limits: ServiceLimits
+) -> AsyncIterator[Wire]:
     steady()
-    server = Nghttp2Server(Services(node, limits=limits), "127.0.0.1:0")
+    server = frontend(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)

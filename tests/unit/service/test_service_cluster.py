@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import grpc
 import pytest
 from service_node import DISK_LOW, BytesBackup, ScriptedNode
-from service_wire import Wire, failing, failure_of
+from service_wire import Frontend, Wire, failing, failure_of
 
 from kvraft.api.calls import future_of
 from kvraft.api.cluster import HostStatus
@@ -18,7 +18,6 @@ from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
@@ -82,9 +81,11 @@ async def test_status_without_a_leader_leaves_it_unset(wire: Wire) -> None:
     assert seen.role == cluster_pb2.ROLE_FOLLOWER
 
 
-async def test_status_shows_what_the_node_needs_beside_its_state(node: ScriptedNode) -> None:
+async def test_status_shows_what_the_node_needs_beside_its_state(
+    frontend: Frontend, node: ScriptedNode
+) -> None:
     end = datetime(2031, 2, 3, tzinfo=UTC)
-    server = Nghttp2Server(
+    server = frontend(
         Services(node, host_status=HostStatus(lambda: 5 << 30, lambda: {"peer": end})),
         "127.0.0.1:0",
     )

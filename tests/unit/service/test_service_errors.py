@@ -14,7 +14,6 @@ from kvraft.api.errors import STATUS, CallError
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import Refused
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
 
@@ -181,7 +180,7 @@ class Request:
     """Stands for a message, of which there are no weak references."""
 
 
-async def test_a_refused_request_is_freed_without_the_collector(node, limits) -> None:
+async def test_a_refused_request_is_freed_without_the_collector(frontend, node, limits) -> None:
     """It may have 4 MiB, and a client can have very many refused."""
     refused: list[weakref.ref[Request]] = []
 
@@ -195,7 +194,7 @@ async def test_a_refused_request_is_freed_without_the_collector(node, limits) ->
         descriptor, None, Answering(refuse, kv_pb2.PutResponse)
     )
     method.decode = lambda _: Request()
-    server = Nghttp2Server(services, "127.0.0.1:0")
+    server = frontend(services, "127.0.0.1:0")
     await server.start()
     gc.disable()
     try:

@@ -8,12 +8,11 @@ import grpc.aio
 import pytest
 from service_node import ScriptedNode
 from service_pipe import REQUESTS, Call, Pipe, get, put
-from service_wire import Wire, failing
+from service_wire import Frontend, Wire, failing
 
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import BarrierDone, Denied
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
@@ -60,11 +59,11 @@ async def prepare(wire: Wire) -> None:
 
 @pytest.mark.parametrize("kind", REQUESTS)
 async def test_a_call_has_the_same_answer_as_a_unary_one(
-    kind: str, wire: Wire, limits: ServiceLimits
+    frontend: Frontend, kind: str, wire: Wire, limits: ServiceLimits
 ) -> None:
     other_node = ScriptedNode()
     other_node.form()
-    server = Nghttp2Server(Services(other_node, limits=limits), "127.0.0.1:0")
+    server = frontend(Services(other_node, limits=limits), "127.0.0.1:0")
     await server.start()
     try:
         async with grpc.aio.insecure_channel(server.address) as channel:

@@ -12,15 +12,13 @@ import pytest
 import trustme
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
-from grpc._cython import cygrpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from service_node import ScriptedNode
-from service_wire import Wire, failing
+from service_wire import Frontend, Wire, failing
 
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.grpcio_server import server_options
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
@@ -50,19 +48,21 @@ def files(authority: trustme.CA, tmp_path: Path) -> TlsFiles:
 
 
 @pytest.mark.asyncio
-async def test_a_port_in_use_is_one_clear_error(node: ScriptedNode) -> None:
+async def test_a_port_in_use_is_one_clear_error(frontend: Frontend, node: ScriptedNode) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(BindError, match=f"cannot listen for clients on {address}"):
-            await Nghttp2Server(Services(node), address).start()
+            await frontend(Services(node), address).start()
 
 
 @pytest.mark.asyncio
-async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode) -> None:
+async def test_connections_above_the_limit_are_closed_at_once(
+    frontend: Frontend, node: ScriptedNode
+) -> None:
     """Each takes a file descriptor, and a node without one for a snapshot stops."""
-    server = Nghttp2Server(Services(node, limits=ServiceLimits(connections=2)), "127.0.0.1:0")
+    server = frontend(Services(node, limits=ServiceLimits(connections=2)), "127.0.0.1:0")
     await server.start()
     host, port = server.address.split(":")
     clients = [await asyncio.open_connection(host, port) for _ in range(5)]
@@ -79,10 +79,12 @@ async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode
 
 
 @pytest.mark.asyncio
-async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> None:
+async def test_a_client_that_has_gone_silent_is_let_go(
+    frontend: Frontend, node: ScriptedNode
+) -> None:
     """One that is stopped, or behind a proxy: its connection stands."""
     limits = ServiceLimits(keepalive_ms=100, keepalive_timeout_ms=100)
-    server = Nghttp2Server(Services(node, limits=limits), "127.0.0.1:0")
+    server = frontend(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection(*server.address.split(":"))
     settings, acknowledged = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]), bytes([0, 0, 0, 4, 1, 0, 0, 0, 0])
@@ -96,17 +98,19 @@ async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> No
 
 
 @pytest.mark.asyncio
-async def test_two_servers_never_share_a_port(wire: Wire) -> None:
+async def test_two_servers_never_share_a_port(frontend: Frontend, wire: Wire) -> None:
     """Without so_reuseport=0 the second one would get every other connection."""
     with pytest.raises(BindError, match=wire.server.address):
-        await Nghttp2Server(Services(wire.node), wire.server.address).start()
+        await frontend(Services(wire.node), wire.server.address).start()
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("address", ["no-such-host.invalid:1", "127.0.0.1:nonsense"])
-async def test_an_invalid_address_is_refused(node: ScriptedNode, address) -> None:
+async def test_an_invalid_address_is_refused(
+    frontend: Frontend, node: ScriptedNode, address
+) -> None:
     with pytest.raises(BindError, match=f"cannot listen for clients on {address}"):
-        await Nghttp2Server(Services(node), address).start()
+        await frontend(Services(node), address).start()
 
 
 def test_every_option_is_set_once() -> None:
@@ -202,9 +206,12 @@ def free_localhost() -> str:
 
 
 async def put_over_tls(
-    node: ScriptedNode, files: TlsFiles, credentials: grpc.ChannelCredentials | None
+    frontend: Frontend,
+    node: ScriptedNode,
+    files: TlsFiles,
+    credentials: grpc.ChannelCredentials | None,
 ) -> kv_pb2.PutResponse:
-    server = Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
+    server = frontend(Services(node), free_localhost(), tls=Certificates(files))
     await server.start()
     try:
         async with (
@@ -218,15 +225,17 @@ async def put_over_tls(
 
 
 @pytest.mark.asyncio
-async def test_tls_with_a_client_certificate(node, authority, files) -> None:
+async def test_tls_with_a_client_certificate(frontend, node, authority, files) -> None:
     credentials = client_credentials(authority, authority.issue_cert("client"))
-    assert (await put_over_tls(node, files, credentials)).entry.value == b"v"
+    assert (await put_over_tls(frontend, node, files, credentials)).entry.value == b"v"
 
 
 @pytest.mark.asyncio
-async def test_a_renewed_certificate_is_served_to_the_next_client(node, authority, files) -> None:
+async def test_a_renewed_certificate_is_served_to_the_next_client(
+    frontend, node, authority, files
+) -> None:
     used = Certificates(files)
-    server = Nghttp2Server(Services(node), free_localhost(), tls=used)
+    server = frontend(Services(node), free_localhost(), tls=used)
     await server.start()
     port = int(server.address.rpartition(":")[2])
 
@@ -250,7 +259,9 @@ async def test_a_renewed_certificate_is_served_to_the_next_client(node, authorit
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("who", ["plain", "no certificate", "another authority"])
-async def test_a_client_without_a_valid_certificate_is_refused(node, authority, files, who) -> None:
+async def test_a_client_without_a_valid_certificate_is_refused(
+    frontend, node, authority, files, who
+) -> None:
     stranger = trustme.CA().issue_cert("client")
     credentials = {
         "plain": None,
@@ -258,7 +269,7 @@ async def test_a_client_without_a_valid_certificate_is_refused(node, authority, 
         "another authority": client_credentials(authority, stranger),
     }[who]
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await put_over_tls(node, files, credentials)
+        await put_over_tls(frontend, node, files, credentials)
     assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
     assert node.submitted == []
 
@@ -273,21 +284,23 @@ def harmed(files: TlsFiles, request) -> str:
 
 
 @pytest.mark.asyncio
-async def test_invalid_certificates_are_reported_before_the_port_opens(node, files, harmed) -> None:
+async def test_invalid_certificates_are_reported_before_the_port_opens(
+    frontend, node, files, harmed
+) -> None:
     with pytest.raises(TlsError, match=harmed):
-        Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
+        frontend(Services(node), free_localhost(), tls=Certificates(files))
 
 
 @pytest.mark.asyncio
-async def test_a_key_of_another_certificate_is_reported(node, authority, files) -> None:
+async def test_a_key_of_another_certificate_is_reported(frontend, node, authority, files) -> None:
     authority.issue_cert("localhost").private_key_pem.write_to_path(files.key)
     with pytest.raises(TlsError, match=r"cert.pem.*key.pem"):
-        Nghttp2Server(Services(node), free_localhost(), tls=Certificates(files))
+        frontend(Services(node), free_localhost(), tls=Certificates(files))
 
 
 def test_every_option_is_known_to_grpc() -> None:
     """gRPC silently ignores unknown names."""
-    library = Path(cygrpc.__file__).read_bytes()
+    library = b"".join(each.read_bytes() for each in Path(grpc.__file__).parent.rglob("*.so"))
     names = [name for name, _ in (*server_options(ServiceLimits()), *CHANNEL_OPTIONS)]
     assert [name for name in names if name.encode() + b"\0" not in library] == []
 
@@ -300,8 +313,10 @@ def test_requests_refused_by_grpc_itself_were_not_applied() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_call_above_the_limit_was_not_applied(node: ScriptedNode) -> None:
-    server = Nghttp2Server(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
+async def test_a_call_above_the_limit_was_not_applied(
+    frontend: Frontend, node: ScriptedNode
+) -> None:
+    server = frontend(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
     await server.start()
     patient = AsyncClient(server.address, timeout=10.0)
     late = AsyncClient(server.address, timeout=10.0)

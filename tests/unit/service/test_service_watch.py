@@ -9,11 +9,10 @@ import pytest
 import pytest_asyncio
 from grpc import StatusCode
 from service_node import ScriptedNode
-from service_wire import Failed, Wire, failure_of
+from service_wire import Failed, Frontend, Wire, failure_of
 
 from kvraft.api.services import Services
 from kvraft.core.commands import LeaseGrant, Outcome, Reason
-from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import WatchHub
@@ -262,11 +261,11 @@ async def test_an_unreadable_watch_is_refused(wire: Wire) -> None:
 
 
 @pytest_asyncio.fixture
-async def small(node: ScriptedNode) -> AsyncIterator[Wire]:
+async def small(frontend: Frontend, node: ScriptedNode) -> AsyncIterator[Wire]:
     """A node with small buffers."""
     limits = replace(ReplicaLimits(), watch_buffer_revisions=16, watches=3)
     node.watches = WatchHub(node, limits, lambda: node.machine)
-    server = Nghttp2Server(Services(node), "127.0.0.1:0")
+    server = frontend(Services(node), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)
