@@ -1,15 +1,21 @@
 """The memory budget for data that waits in the frontends, across all client connections."""
 
+import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
+
+from kvraft.api.errors import CallError
+from kvraft.core.commands import Outcome, Reason
 
 logger = logging.getLogger("kvraft")
 
 LOG_PAUSE_S: Final = 10.0
 """Minimum interval between log lines about evictions."""
+CALL_BYTES: Final = 1 << 10
+"""Memory of an unanswered call on a stream, in addition to its request."""
 
 
 class Holder(Protocol):
@@ -40,6 +46,14 @@ class BufferBudget:
         if size:
             self._holders[holder] = size
 
+    def resize(self, holder: Holder, size: int) -> None:
+        """Record that `holder` now buffers `size` bytes, although it has made no progress."""
+        if size and holder in self._holders:
+            self.used += size - self._holders[holder]
+            self._holders[holder] = size
+        else:
+            self.record(holder, size)
+
     def enforce(self) -> None:
         """Evict holders until the buffered bytes are within the limit."""
         while self.used > self.limit:
@@ -54,3 +68,46 @@ class BufferBudget:
                     "ending the calls that have stalled longest",
                     self.limit >> 20,
                 )
+
+    def error(self, outcome: Outcome) -> CallError:
+        """Return the error of an evicted call."""
+        text = f"unfinished requests and unread responses exceed {self.limit} bytes on this node"
+        return CallError(Reason.OVERLOAD, outcome, text, limit=self.limit)
+
+
+class Unanswered:
+    """Charges a stream's unanswered requests to the budget while its client is not reading."""
+
+    def __init__(
+        self, budget: BufferBudget, send: Callable[[Any], Awaitable[None]], size: Callable[[], int]
+    ) -> None:
+        """`size` returns the memory that the stream's unanswered requests occupy."""
+        self._budget, self._send, self._size = budget, send, size
+        self._writer: asyncio.Task[Any] | None = None
+        self._is_evicted = False
+
+    async def send(self, response: object) -> None:
+        """Send a response. Raises CallError if the stream is evicted while it waits."""
+        self._writer = writer = asyncio.current_task()
+        self.update()
+        try:
+            await self._send(response)
+            if self._is_evicted:
+                await asyncio.sleep(0)  # delivers the cancellation
+        except asyncio.CancelledError:
+            if not self._is_evicted or writer is None or writer.uncancel():
+                raise
+            raise self._budget.error(Outcome.UNKNOWN) from None
+        finally:
+            self._writer = None
+            self._budget.record(self, 0)
+
+    def update(self) -> None:
+        """Account for the requests that the stream has accepted while it waits to send."""
+        if self._writer is not None:
+            self._budget.record(self, self._size())
+
+    def evict(self) -> None:
+        writer, self._writer, self._is_evicted = self._writer, None, True
+        if writer is not None:
+            writer.cancel()

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from kvraft.api.buffers import BufferBudget
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error, refused_error
 from kvraft.api.gateway import Gateway
@@ -99,8 +100,15 @@ async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
 class Calls:
     """The dependencies that all request handlers share: access to the node, and its limits."""
 
-    def __init__(self, gateway: Gateway, requests: RequestLimits, limits: ServiceLimits) -> None:
+    def __init__(
+        self,
+        gateway: Gateway,
+        requests: RequestLimits,
+        limits: ServiceLimits,
+        buffers: BufferBudget,
+    ) -> None:
         self.gateway = gateway
+        self.buffers = buffers
         self.requests = requests
         self.limits = limits
 

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from itertools import accumulate
 from typing import Any, NamedTuple
 
+from kvraft.api.buffers import CALL_BYTES, Unanswered
 from kvraft.api.calls import (
     Answering,
     Calls,
@@ -43,11 +44,12 @@ class KeepAliveStream:
     ) -> None:
         self._calls = calls
         self._begin = begin
-        self._context, self._send = context, send
+        self._context = context
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
         # This queue needs no size limit, because the semaphore limits the pending keepalives.
         self._asked: asyncio.Queue[_Asked | CallError | None] = asyncio.Queue()
         self._reader: asyncio.Task[None] | None = None
+        self._unanswered = Unanswered(calls.buffers, send, lambda: CALL_BYTES * self._asked.qsize())
 
     async def run(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
         """Serve until the client closes the stream; raise CallError if a keepalive fails."""
@@ -58,11 +60,12 @@ class KeepAliveStream:
                     raise item
                 response = lease_pb2.KeepAliveResponse()
                 item.work.write(response, await item.answer)
-                await self._send(response)
+                await self._unanswered.send(response)
                 self._slots.release()
             await reader  # propagates any exception of the reader task
         finally:
             reader.cancel()  # if the task has failed, this stops asyncio from logging it
+            self._asked = asyncio.Queue()  # frees the keepalives without a garbage collection
 
     def stop(self, reason: CallError) -> None:
         """Stop reading requests. Answer the pending ones, then fail the stream with `reason`."""
@@ -77,6 +80,8 @@ class KeepAliveStream:
                     raise request.error()
                 await self._slots.acquire()
                 self._asked.put_nowait(self._ask(request))
+                del request  # an idle stream must not keep its last message
+                self._unanswered.update()
         except CallError as error:
             self._asked.put_nowait(error)
         finally:

@@ -105,6 +105,10 @@ class ServiceLimits:
     """Maximum number of concurrent unary calls on a node, and of concurrent streams. Further calls
     fail with OVERLOAD.
     """
+    reserved_calls: int = 5_000
+    """Number of calls that a node reserves for connections with few open calls, so that a few
+    stalled clients cannot use up the limit on calls. grpcio's server has no such reserve.
+    """
     buffer_bytes: int = 256 << 20
     """Memory budget for unfinished requests and unread responses, across all connections. Above the
     budget, a node ends the calls that have stalled longest. A node with little memory lowers this
@@ -115,8 +119,8 @@ class ServiceLimits:
     stream_window_bytes: int = 1 << 20
     """Amount of data that a gRPC client may send on a stream while the node is not reading it."""
     frontend_slice_ms: float = 20.0
-    """Maximum time per event loop iteration for parsing gRPC requests, and for sending responses.
-    The remaining connections take turns in later iterations, so that heartbeats are not delayed.
+    """Maximum time per event loop iteration for each of three jobs: parsing gRPC requests, running
+    handlers, and sending responses. The remaining work waits, so that heartbeats are not delayed.
     """
     keepalive_ms: int = 10_000
     """A node pings a gRPC connection after it has been idle for this long."""

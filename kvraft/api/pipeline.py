@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from kvraft.api.buffers import CALL_BYTES, Unanswered
 from kvraft.api.calls import (
     AcquireCall,
     Calls,
@@ -115,7 +116,8 @@ class PipelineStream:
     def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
         self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
         self._begin, self._slicing, self._traffic = shared.begin, shared.slicing, shared.traffic
-        self._context, self._send = context, send
+        self._context = context
+        self._unanswered = Unanswered(shared.calls.buffers, send, self._held_bytes)
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
         self._open_bytes = 0
@@ -158,6 +160,7 @@ class PipelineStream:
                         await self._write(response)
                     else:
                         await asyncio.sleep(0)
+                    del response
                     continue
                 if reader.done() and not reader.cancelled():
                     reader.result()  # re-raise at once if the reader task has crashed
@@ -184,6 +187,9 @@ class PipelineStream:
             return True
         return bool(self._followed) and self._end is None
 
+    def _held_bytes(self) -> int:
+        return self._open_bytes + CALL_BYTES * len(self._open)
+
     def stop(self, reason: CallError) -> None:
         """Stop reading requests. Answer the started calls, then fail the stream with `reason`."""
         self._end = self._end or reason
@@ -197,6 +203,8 @@ class PipelineStream:
                 if isinstance(message, Unreadable):
                     raise message.error()
                 await self._begin_all(message)
+                del message  # an idle stream must not keep its last message
+                self._unanswered.update()
                 while (
                     len(self._open) + len(self._refused) >= limits.pipeline_calls
                     or self._open_bytes >= limits.pipeline_bytes
@@ -365,7 +373,7 @@ class PipelineStream:
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
         try:
-            await self._send(response)
+            await self._unanswered.send(response)
         except asyncio.CancelledError:
             if not self._is_stalled or writer is None or writer.uncancel():
                 raise

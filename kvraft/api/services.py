@@ -5,7 +5,7 @@ response, or streams responses through its third argument. A handler fails by ra
 which each frontend translates into its own protocol.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -38,7 +38,7 @@ from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 
-Handler = Callable[..., Awaitable[Any]]
+Handler = Callable[..., Coroutine[Any, Any, Any]]
 SERVICES: Final = {
     service.full_name: service
     for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2)
@@ -114,7 +114,7 @@ class Services:
         self.buffers = BufferBudget(limits.buffer_bytes, node.now)
         self.unary_calls = CallCounter("calls", limits)
         self._streams = CallCounter("streams", limits)
-        calls = Calls(self.gateway, requests or RequestLimits(), limits)
+        calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
         self.pipelines = Pipelines(calls, self.traffic, (keys, self._leases, locks, sessions))

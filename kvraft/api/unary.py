@@ -1,7 +1,7 @@
 """Executes unary calls, and counts them. Reads and writes need no asyncio task."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NamedTuple
 
 from kvraft.api.calls import CommandCall, UnaryCall
@@ -117,6 +117,14 @@ class DataCall:
         self._end = OK
         return response
 
+    def is_read(self) -> bool:
+        """Return whether the call is a read that has not failed, so that `respond` may wait."""
+        return callable(self._outcome)
+
+    def built_bytes(self) -> int:
+        """Return the size of a long read's incomplete response."""
+        return 0 if self._response is None else int(self._response.ByteSize())
+
     def close(self) -> None:
         """Record the end of the call. Closing the call does not stop a submitted write."""
         method = self._method
@@ -128,7 +136,7 @@ class DataCall:
 
 def counted(
     handler: Callable[[Any, RequestContext], Awaitable[Any]], traffic: Traffic, counter: CallCounter
-) -> Callable[[Any, RequestContext], Awaitable[Any]]:
+) -> Callable[[Any, RequestContext], Coroutine[Any, Any, Any]]:
     """Wrap the handler of any other unary method, to count, limit and time its calls."""
 
     async def handle(request: Any, context: RequestContext) -> Any:

@@ -147,4 +147,6 @@ class _Reflection:
             async with self._turns:
                 (response,) = self._servicer.ServerReflectionInfo([_decoded(request)], None)
                 await asyncio.sleep(0)
+            del request  # an idle stream must not keep its last message
             await send(response)
+            del response

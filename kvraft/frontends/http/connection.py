@@ -16,6 +16,8 @@ from typing import NamedTuple, cast
 
 import h11
 
+from kvraft.api.buffers import BufferBudget
+
 logger = logging.getLogger("kvraft")
 
 Headers = Sequence[tuple[str, str]]
@@ -102,8 +104,16 @@ Refusal = Callable[[int, str], Response]
 
 class Connection(asyncio.Protocol):
     def __init__(
-        self, answer: Answer, refusal: Refusal, others: set["Connection"], limits: HttpLimits
+        self,
+        answer: Answer,
+        refusal: Refusal,
+        others: set["Connection"],
+        limits: HttpLimits,
+        budget: BufferBudget,
     ) -> None:
+        self._budget = budget
+        self._served_bytes = 0
+        """Size of the current request's body, and of the input that has followed it."""
         self._answer = answer
         self._refusal = refusal
         self._others = others
@@ -133,6 +143,7 @@ class Connection(asyncio.Protocol):
         """Cancel the task of the current request, whose response can no longer be sent."""
         del exc
         self._others.discard(self)
+        self._budget.record(self, 0)
         self._end_after(None)
         self._room.set()
         if self._task is not None:
@@ -155,18 +166,31 @@ class Connection(asyncio.Protocol):
             return
         self._http.receive_data(data)
         if self._task is not None:
+            self._served_bytes += len(data)
             self._transport.pause_reading()
+            self._charge()
             return
         if self._is_idle:
             self._is_idle = False
             self._end_after(self._limits.head_s)
         self._read()
+        self._charge()
 
     def pause_writing(self) -> None:
         self._room.clear()
+        self._charge()
 
     def resume_writing(self) -> None:
         self._room.set()
+        self._charge()
+
+    def _charge(self) -> None:
+        """Count an unfinished request or an unread response against the node's memory budget."""
+        size = len(self._body)
+        if not self._room.is_set():  # the handler holds a second copy of the response
+            size += self._served_bytes + 2 * self._transport.get_write_buffer_size()
+        self._budget.record(self, size)
+        self._budget.enforce()
 
     def close_after_response(self) -> None:
         """Announce in the next response that the connection closes, and close it afterwards."""
@@ -186,6 +210,8 @@ class Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         self._transport.abort()
+
+    evict = abort
 
     # -- reading
 
@@ -243,7 +269,7 @@ class Connection(asyncio.Protocol):
     def _begin(self) -> None:
         head, body = self._head, bytes(self._body)
         assert head is not None, "a request begins with its head"
-        self._head, self._body = None, bytearray()
+        self._head, self._body, self._served_bytes = None, bytearray(), len(body)
         self._end_after(None)
         headers: dict[str, str] = {}
         for raw, value in head.headers:
@@ -333,6 +359,7 @@ class Connection(asyncio.Protocol):
         self._end_after(self._limits.idle_s if self._is_idle else self._limits.head_s)
         if not self._is_idle:
             self._read()
+            self._charge()
 
     def _close(self) -> None:
         """Close the connection after the buffered data has been sent."""

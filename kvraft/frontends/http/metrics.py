@@ -65,7 +65,7 @@ class NodeSample:
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
-        self.host = services.host_status
+        self.host, self.buffers = services.host_status, services.buffers
         self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
 
     @property
@@ -311,6 +311,24 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "Connections that were closed at once because the `listener` had reached its limit.",
             lambda seen: seen.listeners(lambda listener: listener.refusals),
             ("listener",),
+        ),
+        Metric(
+            "client_buffer_bytes",
+            GAUGE,
+            "Memory used by unfinished requests and unread responses, on all client connections.",
+            lambda seen: seen.buffers.used,
+        ),
+        Metric(
+            "client_buffer_limit_bytes",
+            GAUGE,
+            "Memory budget for unfinished requests and unread responses.",
+            lambda seen: seen.buffers.limit,
+        ),
+        Metric(
+            "client_buffer_evictions_total",
+            COUNTER,
+            "Stalled calls and connections that the node ended to stay within its memory budget.",
+            lambda seen: seen.buffers.evictions,
         ),
         Metric(
             "malformed_frames_total",

@@ -180,11 +180,11 @@ class HttpServer:
     def connection(self) -> Connection:
         """Create the protocol of a new connection that may use all routes."""
         answer = partial(self._answer, self._serve)
-        return Connection(answer, _refusal, self._connections, self._limits)
+        return Connection(answer, _refusal, self._connections, self._limits, self._services.buffers)
 
     def _monitoring_connection(self) -> Connection:
         answer = partial(self._answer, self._serve_monitoring)
-        return Connection(answer, _refusal, self._monitoring, self._limits)
+        return Connection(answer, _refusal, self._monitoring, self._limits, self._services.buffers)
 
     async def start(self, host: str, port: int, tls: Certificates | None = None) -> str:
         """Start listening and return the address with the actual port, or raise BindError."""

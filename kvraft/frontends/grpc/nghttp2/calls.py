@@ -9,11 +9,11 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.services import Method, Services
 from kvraft.api.unary import DataCall
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
-from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (
     METHOD_NOT_FOUND,
@@ -54,7 +54,15 @@ class Router:
         self.open_streams = 0
         """Number of HTTP/2 streams on all connections. The connections keep the count."""
         self._stream_limit = services.limits.all_calls()
+        limits = services.limits
+        self._crowded_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
+        self._crowded_calls = max(limits.calls - limits.reserved_calls, limits.streams)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
+
+    def is_crowded(self) -> bool:
+        """Return whether only the calls that the node keeps in reserve are left."""
+        calls = self.services.unary_calls.count
+        return self.open_streams > self._crowded_streams or calls >= self._crowded_calls
 
     def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
@@ -75,6 +83,8 @@ class Router:
         if _CLUSTER_KEY in fields and method.checks_cluster:
             names = (value for key, value in headers if key == _CLUSTER_KEY)
             metadata = [(CLUSTER_KEY, name.decode("latin-1")) for name in names]
+            if (size := sum(len(name) + 200 for _, name in metadata)) > STREAM_BYTES:
+                stream.retain(size)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller, metadata)
             return
@@ -113,10 +123,8 @@ class _Call:
 
     def eviction_status(self) -> Status:
         services = self._router.services
-        limit = services.buffers.limit
         outcome = Outcome.UNKNOWN if self._is_started else Outcome.NOT_APPLIED
-        text = f"unfinished requests and unread responses exceed {limit} bytes on this node"
-        return status_for(services, CallError(Reason.OVERLOAD, outcome, text, limit=limit))
+        return status_for(services, services.buffers.error(outcome))
 
     def _context(self) -> RequestContext:
         router, deadline = self._router, self._stream.deadline
@@ -133,7 +141,7 @@ class _Call:
 class _DataCall(_Call):
     """A unary read or write. It starts as soon as its request has been parsed."""
 
-    __slots__ = ("_call",)
+    __slots__ = ("_call", "_request_bytes")
 
     def on_message(self, data: bytes) -> None:
         if self._is_started:  # like grpcio, ignore further messages
@@ -143,7 +151,7 @@ class _DataCall(_Call):
         try:
             request, context = method.decode(data), self._context()
             self._call = DataCall(method.data, self._stream.respond_soon)
-            self._is_started = True
+            self._is_started, self._request_bytes = True, len(data)
             self._call.start(request, context)
         except Exception as error:  # noqa: BLE001
             self._stream.end(self._status_of(error))
@@ -151,6 +159,7 @@ class _DataCall(_Call):
     def respond(self) -> bool:
         try:
             if (response := self._call.respond()) is None:
+                self._stream.retain(self._call.built_bytes() - self._stream.retained)
                 return False
             self._stream.write(response.SerializeToString())
         except Exception as error:  # noqa: BLE001
@@ -158,6 +167,9 @@ class _DataCall(_Call):
         else:
             self._stream.end()
         return True
+
+    def read_bytes(self) -> int | None:
+        return self._request_bytes if self._call.is_read() else None
 
     def close(self) -> None:
         if self._is_started:
@@ -207,6 +219,8 @@ class _TaskCall(_Call):
     def respond(self) -> bool:
         raise AssertionError("a task sends its own responses")
 
+    read_bytes = respond
+
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -216,15 +230,15 @@ class _TaskCall(_Call):
             self._requests.clear()
 
     async def _run(self, request: Any) -> None:
-        method, stream = self._method, self._stream
+        method, stream, pace = self._method, self._stream, self._router.scheduler.pace
         try:
             context = self._context()
             if method.streams_responses:
                 if context.cluster is not None:
                     stream.send_headers(((CLUSTER_KEY, context.cluster),))
-                await method.handler(request, context, self._send)
+                await pace(method.handler(request, context, self._send))
             else:
-                stream.write(method.encode(await method.handler(request, context)))
+                stream.write(method.encode(await pace(method.handler(request, context))))
         except Exception as error:  # noqa: BLE001
             self._task = None
             if method.streams_requests:
@@ -239,7 +253,8 @@ class _TaskCall(_Call):
         self._stream.write(self._method.encode(response))
         await self._stream.drain()
         self._messages += 1
-        if self._messages % YIELD_MESSAGES == 0 or self._stream.has_ended:
+        is_due = self._messages % YIELD_MESSAGES == 0 or self._router.scheduler.is_handler_overdue()
+        if is_due or self._stream.has_ended:
             await asyncio.sleep(0)  # also delivers the cancellation if the stream has ended
 
     def _enqueue(self, data: bytes | None) -> None:

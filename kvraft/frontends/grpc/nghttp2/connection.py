@@ -1,22 +1,24 @@
 """One client connection: moves bytes between its socket and its streams, with back-pressure."""
 
 import asyncio
+import fcntl
+import termios
 from collections import OrderedDict
+from collections.abc import Callable
 from time import monotonic
 from typing import Final, NamedTuple, cast
 
 from kvraft.frontends.grpc.nghttp2.calls import Router
-from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
-from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.nghttp2.engine import CANCEL, NO_ERROR, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
+from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 
 SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,
 and the memory into which compressed headers can expand.
 """
 UNREAD_REPLY_BYTES: Final = 1 << 20
-"""The node builds no further unary responses for a connection while this many bytes are unsent."""
-STREAM_BYTES: Final = 2 << 10
-"""Memory of a stream that cannot be closed, because its connection accepts no output."""
+"""The node postpones the reads of a connection while this many bytes of responses are unsent."""
 QUIET_BYTES: Final = 16 << 10
 """grpc-go and grpcio ping after each response to size their windows. With less traffic than this,
 the reply is delayed until the next response, which saves a write and a read per call.
@@ -25,6 +27,10 @@ FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
 connections, the messages of one event loop iteration share a write.
 """
+MODEST_STREAMS: Final = 8
+"""A connection with up to this many streams may use the calls that the node keeps in reserve."""
+CLOSE_S: Final = 5e-5
+"""Estimate of the time to stop a call of a closed connection, including the end of its task."""
 ROUND_TRIP_S: Final = 0.25
 """Time that a client gets to react to a GOAWAY frame."""
 RETIRE_S: Final = 5.0
@@ -51,6 +57,9 @@ class Connection(asyncio.BufferedProtocol):
         self._streams: dict[int, Stream] = {}
         self._ready: OrderedDict[Stream, None] = OrderedDict()
         """The streams whose response can be built."""
+        self._postponed: OrderedDict[Stream, int] = OrderedDict()
+        """The reads that wait until the client has read the earlier responses, with their sizes."""
+        self._postponed_bytes = 0
         self._blocked: set[Stream] = set()
         """The streams with queued data that flow control or the socket has held back."""
         self._unsent = self._unsent_replies = 0
@@ -62,9 +71,11 @@ class Connection(asyncio.BufferedProtocol):
         """Bytes received and sent since the client's last ping."""
         self._connected_at = self._heard_at = self._loop.time()
         self._pinged_at: float | None = None
-        self._timers: list[asyncio.TimerHandle] = []
-        self._is_flush_due = self._is_lingering = self._is_full = False
-        self._is_established = self._is_leaving = self._is_closed = False
+        self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
+        self._last_stream_id = 0
+        self._is_charged = False
+        self._is_flush_due = self._is_lingering = self._is_full = self._is_behind = False
+        self._is_established = self._is_leaving = self._is_refusing = self._is_closed = False
 
     # -- asyncio callbacks
 
@@ -78,10 +89,10 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         del exc
         self._connections.discard(self)
-        self._close_streams()
+        self._end()
         self.budget.record(self, 0)
-        for timer in self._timers:
-            timer.cancel()
+        while self._timers:
+            self._timers.popitem()[1].cancel()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
@@ -97,7 +108,7 @@ class Connection(asyncio.BufferedProtocol):
                 return
             self._parse(self._buffer[start : min(start + SLICE_BYTES, nbytes)])
             start += SLICE_BYTES
-        if self._is_full:
+        if self._is_full and not self._is_closed:
             # Input causes output, so stop reading. Reading this much has kept pings and
             # cancellations flowing during a long download.
             self._transport.pause_reading()
@@ -118,17 +129,17 @@ class Connection(asyncio.BufferedProtocol):
     def _postpone(self, data: memoryview) -> None:
         if not self._backlog:
             self._transport.pause_reading()
-            self._scheduler.read_soon(self)
+            self._scheduler.read_soon(self, is_heavy=len(data) >= SLICE_BYTES)
         self._backlog += data
 
     def read_backlog(self) -> None:
-        data, self._backlog = self._backlog[:SLICE_BYTES], self._backlog[SLICE_BYTES:]
         if self._is_closed:
-            self._backlog = b""
-        else:
-            self._parse(data)
+            self._close_streams()
+            return
+        data, self._backlog = self._backlog[:SLICE_BYTES], self._backlog[SLICE_BYTES:]
+        self._parse(data)
         if self._backlog:
-            self._scheduler.read_soon(self)
+            self._scheduler.read_soon(self, is_heavy=True)
         elif not self._is_full:
             self._transport.resume_reading()
 
@@ -143,9 +154,15 @@ class Connection(asyncio.BufferedProtocol):
         self._scheduler.spent_s += monotonic() - began
 
     def on_request(self, stream_id: int, headers: Headers) -> None:
+        if self._is_refusing:
+            return
         self._streams[stream_id] = stream = Stream(self, stream_id)
+        self._last_stream_id = stream_id
         self._router.open_streams += 1
-        self._router.route(stream, headers, self._caller, self._heard_at)
+        if len(self._streams) > MODEST_STREAMS and self._router.is_crowded():
+            stream.end(TOO_MANY_CALLS)  # at once, or the refused calls would fill the reserve
+        else:
+            self._router.route(stream, headers, self._caller, self._heard_at)
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
@@ -161,6 +178,8 @@ class Connection(asyncio.BufferedProtocol):
         if (stream := self._streams.pop(stream_id, None)) is not None:
             self._router.open_streams -= 1
             self._ready.pop(stream, None)
+            if self._postponed:
+                self._postponed_bytes -= self._postponed.pop(stream, 0)
             self._half_open.discard(stream)
             stream.close()
 
@@ -181,9 +200,9 @@ class Connection(asyncio.BufferedProtocol):
             self._refuse_new_streams()
 
     def on_finished(self) -> None:
-        # Closing a socket while the client is still sending would discard the last responses.
-        self._close_streams()
-        self._timers.append(self._loop.call_later(ROUND_TRIP_S, self._transport.close))
+        self._end()
+        self._transport.resume_reading()
+        self._after(ROUND_TRIP_S, self._close_when_received)
 
     def on_failed(self) -> None:
         self.abort()
@@ -197,7 +216,7 @@ class Connection(asyncio.BufferedProtocol):
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._scheduler.flush_soon(self)
+            self._scheduler.flush_soon(self, is_heavy=self._is_behind)
 
     def send_promptly(self) -> None:
         if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
@@ -210,13 +229,28 @@ class Connection(asyncio.BufferedProtocol):
             self.flush_soon()
 
     def flush(self, until: float) -> None:
-        ready = self._ready
-        while ready and self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full:
-            stream, _ = ready.popitem(last=False)
-            if stream.call is not None and not stream.call.respond():
+        ready, postponed, budget = self._ready, self._postponed, self.budget
+        self._is_behind = False
+        while (ready or postponed) and not self._is_closed:
+            has_room = self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full
+            if postponed and has_room:
+                stream, size = postponed.popitem(last=False)
+                self._postponed_bytes -= size
+                budget.record(self, 0)  # the client has made progress
+            elif ready:
+                stream, _ = ready.popitem(last=False)
+            else:
+                break
+            if (call := stream.call) is None:
+                continue
+            if not has_room and (held := call.read_bytes()) is not None:
+                postponed[stream] = held
+                self._postponed_bytes += held
+            elif not call.respond():
                 ready[stream] = None
                 break
-            if ready and monotonic() >= until:
+            if (ready or postponed) and (monotonic() >= until or budget.used > budget.limit):
+                self._is_behind = True
                 break
         self._is_flush_due = False
         self._send()
@@ -233,9 +267,11 @@ class Connection(asyncio.BufferedProtocol):
                 self._traffic += engine.send(self._transport.write, self)
         self._update_unsent()
         self._enforce_budget()
-        if self._is_full:
+        if self._ready:
+            self.flush_soon()
+        if self._is_full or self._is_closed:
             return
-        if engine.has_output() or (self._ready and self._unsent_replies < UNREAD_REPLY_BYTES):
+        if engine.has_output() or (self._postponed and self._unsent_replies < UNREAD_REPLY_BYTES):
             self.flush_soon()
 
     def _update_unsent(self) -> None:
@@ -251,7 +287,7 @@ class Connection(asyncio.BufferedProtocol):
         self._unsent += stream.unsent - before
         if stream.is_unary:
             self._unsent_replies += stream.unsent - before
-            if self._ready and not stream.unsent:
+            if self._postponed and not stream.unsent:
                 self.flush_soon()
         if stream.unsent:
             self._blocked.add(stream)
@@ -278,23 +314,26 @@ class Connection(asyncio.BufferedProtocol):
 
     def _reset_half_open(self) -> None:
         for stream in tuple(self._half_open):
-            if not (stream.has_headers and self.engine.is_blocked(stream.id)):
+            if not stream.is_blocked():
                 self._half_open.discard(stream)
                 self.engine.reset(stream.id, NO_ERROR)
 
-    def discard_output(self, stream: Stream, code: int) -> None:
+    def discard_output(self, stream: Stream) -> None:
         """Reset a stream. The engine frees the stream's data only when the reset is sent."""
         if self._is_full:
             self.abort()
         else:
-            self.engine.reset(stream.id, code)
+            self.engine.reset(stream.id, CANCEL)
             self.flush_soon()
 
     def _enforce_budget(self) -> None:
         budget = self.budget
-        if self._is_full and not self._is_closed:
-            size = self._transport.get_write_buffer_size() + STREAM_BYTES * len(self._streams)
-            budget.record(self, size)
+        if (self._is_full or self._postponed or self._is_charged) and not self._is_closed:
+            # While the socket is full, even the streams that have ended cannot be closed.
+            waiting = self._streams if self._is_full else self._postponed
+            size = self._transport.get_write_buffer_size() + self._postponed_bytes
+            budget.resize(self, size + STREAM_BYTES * len(waiting))
+            self._is_charged = bool(waiting or size)
         if budget.used > budget.limit:
             budget.enforce()
 
@@ -313,7 +352,7 @@ class Connection(asyncio.BufferedProtocol):
             self._pinged_at = now
             self.engine.ping()
             self.flush_soon()
-        streams = self._streams.values()
+        streams = () if self._is_closed else self._streams.values()
         for stream in [each for each in streams if each.deadline and each.deadline < now]:
             stream.expire()
         if self.engine.is_running_out_of_window():
@@ -329,33 +368,59 @@ class Connection(asyncio.BufferedProtocol):
             self._send()  # otherwise the ping would overtake the announcement
             self.engine.ping(_LEAVING)
             self.flush_soon()
-            self._timers.append(self._loop.call_later(ROUND_TRIP_S, self._refuse_new_streams))
+            self._after(ROUND_TRIP_S, self._refuse_new_streams)
 
     def _refuse_new_streams(self) -> None:
-        self.engine.refuse_new_streams()
-        self.flush_soon()
+        if not self._is_refusing:
+            self._is_refusing = True
+            self.engine.refuse_streams_after(self._last_stream_id)
+            self.flush_soon()
 
     def retire(self) -> None:
         """Like `leave`, but close the connection after a grace period even if calls remain."""
         if not self._is_leaving:
-            self._timers.append(self._loop.call_later(RETIRE_S, self.close))
+            self._after(RETIRE_S, self.close)
             self.leave()
 
     def close(self) -> None:
         """Close the connection now, after telling the client which calls were never started."""
-        self.engine.refuse_new_streams()
+        self._refuse_new_streams()
         self._send()
         self.abort()
 
+    def _close_when_received(self) -> None:
+        """Wait for the last responses to arrive. Input after the close would discard them."""
+        descriptor = self._transport.get_extra_info("socket").fileno()
+        if self._is_full or any(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4))):
+            self._after(ROUND_TRIP_S, self._close_when_received)
+        else:
+            self._transport.close()
+
+    def _after(self, seconds: float, action: Callable[[], None]) -> None:
+        self._timers[action] = self._loop.call_later(seconds, action)
+
     def abort(self) -> None:
-        self._close_streams()
+        self._end()
         self.budget.record(self, 0)
         self._transport.abort()
 
     evict = abort
 
+    def _end(self) -> None:
+        if not self._is_closed:
+            self._is_closed, self._backlog = True, b""
+            self.engine.close()
+            for stream in tuple(self._blocked):
+                self.on_stream_closed(stream.id)
+            self._close_streams()
+
     def _close_streams(self) -> None:
-        self._is_closed = True
-        for stream_id in tuple(self._streams):
-            self.on_stream_closed(stream_id)
+        """Stop the calls of a closed connection. Thousands of them take several turns."""
+        scheduler = self._scheduler
         self.written.clear()
+        for stream_id in tuple(self._streams):
+            if not scheduler.has_time():
+                scheduler.read_soon(self, is_heavy=True)
+                return
+            scheduler.spent_s += CLOSE_S
+            self.on_stream_closed(stream_id)

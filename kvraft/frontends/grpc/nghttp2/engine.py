@@ -17,16 +17,18 @@ Headers = Sequence[tuple[bytes, bytes]]
 
 NO_ERROR: Final[int] = ErrorCode.NO_ERROR
 CANCEL: Final[int] = ErrorCode.CANCEL
-ENHANCE_YOUR_CALM: Final[int] = ErrorCode.ENHANCE_YOUR_CALM
-"""The reset code that gRPC clients report as RESOURCE_EXHAUSTED."""
+"""The reset code for a call whose response is incomplete. kvraft's clients retry after this code,
+but not after ENHANCE_YOUR_CALM, which gRPC reports as RESOURCE_EXHAUSTED without details.
+"""
 
 CONNECTION_WINDOW = (1 << 31) - 1
 """The largest possible window. The binding acknowledges the windows of a stream and its connection
 together, so a few paused streams would exhaust a small connection window and block all others.
 """
-RESETS: Final = (20_000, 5_000)
-"""Burst size and rate per second of the stream resets that a client may send. The library's default
-would disconnect a client that cancels a thousand watches.
+RESETS: Final = (1 << 40, 1 << 40)
+"""Burst size and rate per second of the stream resets that a client may send: in effect no limit,
+because the scheduler paces all input. At its limit, the library disconnects the client, and reports
+the calls after that point as unprocessed although it passes them on to the node.
 """
 HEADER_FIELDS: Final = 256
 OUTPUT_BYTES: Final = 256 << 10
@@ -161,7 +163,7 @@ class Engine:
             self._session.reset_stream(stream_id, code)
 
     def is_blocked(self, stream_id: int) -> bool:
-        """Return whether flow control holds back a stream's data, and with it the trailers."""
+        """Return whether flow control holds back a stream's data, or even just its trailers."""
         session = self._session
         try:
             window = min(session.remote_window_size, session.stream_remote_window_size(stream_id))
@@ -180,10 +182,18 @@ class Engine:
         with suppress(NGH2Error):
             self._session.send_shutdown_notice()
 
-    def refuse_new_streams(self) -> None:
-        """Tell the client which stream was the last to be accepted."""
+    def refuse_streams_after(self, stream_id: int) -> None:
+        """Tell the client that later streams were not processed, so that it may repeat them.
+
+        The engine reports new streams until the frame has been sent. The caller must ignore them.
+        """
         with suppress(NGH2Error):
-            self._session.send_goaway()
+            self._session.send_goaway(last_stream_id=stream_id)
+
+    def close(self) -> None:
+        """Free the queued data now. Calls that the node still holds keep the engine alive."""
+        with suppress(NGH2Error):
+            self._session.terminate_connection()
 
     def is_running_out_of_window(self) -> bool:
         """Return whether the connection must be replaced before it stalls.

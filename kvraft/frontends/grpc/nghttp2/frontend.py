@@ -1,6 +1,7 @@
 """The gRPC frontend on libnghttp2, which serves HTTP/2 in the node's own event loop."""
 
 import asyncio
+from time import monotonic
 from typing import Final
 
 from kvraft.api.services import Services
@@ -12,7 +13,6 @@ RECEIVE_BYTES: Final = 256 << 10
 """Size of the receive buffer that all connections share."""
 CHECK_S: Final = 1.0
 """Longest interval between checks of the connections' keepalives and deadlines."""
-CHECKS_PER_ITERATION: Final = 1_000
 STOP_POLL_S: Final = 0.005
 
 
@@ -51,8 +51,10 @@ class Nghttp2Frontend:
         pause_s = min(CHECK_S, self._limits.keepalive_ms / 4_000)
         while True:
             await asyncio.sleep(pause_s)
-            for number, connection in enumerate(tuple(self._connections), 1):
+            began = monotonic()
+            for connection in tuple(self._connections):
                 if connection in self._connections:
                     connection.check(self._router.loop.time())
-                if number % CHECKS_PER_ITERATION == 0:
+                if (monotonic() - began) * 1000 >= self._limits.frontend_slice_ms:
                     await asyncio.sleep(0)
+                    began = monotonic()

@@ -39,6 +39,8 @@ class PendingError:
     def respond(self) -> bool:
         raise AssertionError("a failed call has no response")
 
+    read_bytes = respond
+
     def eviction_status(self) -> Status:
         return self._status
 

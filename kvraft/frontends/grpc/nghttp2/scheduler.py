@@ -2,18 +2,27 @@
 
 import asyncio
 from collections import OrderedDict, deque
+from collections.abc import Coroutine, Generator
+from itertools import islice
 from time import monotonic
-from typing import Final, Protocol
+from types import coroutine
+from typing import Any, Final, Protocol, TypeVar
+
+T = TypeVar("T")
 
 LINGER_S: Final = 0.05
 """Longest time for which the reply to a ping waits for a response that can share its packet."""
+WAKES: Final = 128
+"""Maximum number of waiting handlers of one queue that are woken per event loop iteration."""
+HEAVY_STEP_S: Final = 0.002
+"""A handler counts as heavy after it has run for this long without waiting."""
 
 
 class Work(Protocol):
     """The work of a connection that the scheduler can postpone."""
 
     def read_backlog(self) -> None:
-        """Parse the next part of the postponed input."""
+        """Process the next part of the postponed input."""
 
     def flush(self, until: float) -> None:
         """Build the responses that are ready, stopping at the time `until`, and send them."""
@@ -23,8 +32,11 @@ class Work(Protocol):
 
 
 class Scheduler:
-    """Gives all connections together one time slice for input, and one for output, per event loop
-    iteration. The connections that do not fit into a slice take turns in the next iterations.
+    """Gives input, output and the handlers' tasks one time slice each per event loop iteration.
+
+    The work that does not fit into its slice takes turns in the next iterations. Each kind of work
+    has a light and a heavy queue, which share the slice equally. A client with a few cheap calls
+    therefore does not wait behind the clients that overload the node.
     """
 
     def __init__(self, slice_s: float) -> None:
@@ -32,22 +44,30 @@ class Scheduler:
         self._slice_s = slice_s
         self.spent_s = 0.0
         """Time spent on input in the current slice. Connections add to it."""
-        self._reading: deque[Work] = deque()
-        self._flushing: deque[Work] = deque()
+        self._handlers_s = self._step_began = 0.0
+        self._reading: tuple[deque[Work], deque[Work]] = deque(), deque()
+        self._flushing: tuple[deque[Work], deque[Work]] = deque(), deque()
+        self._waiting: tuple[OrderedDict[asyncio.Event, None], ...] = OrderedDict(), OrderedDict()
         self._lingering: OrderedDict[Work, float] = OrderedDict()
         """The time at which each connection must reply to its last ping, earliest first."""
-        self._is_scheduled = False
+        self._is_scheduled = self._is_heavy_first = False
+
+    # -- Connections
 
     def is_busy(self) -> bool:
         """Return whether new input has to wait for its turn."""
-        return self.spent_s >= self._slice_s or bool(self._reading)
+        return self.spent_s >= self._slice_s or any(self._reading)
 
-    def read_soon(self, work: Work) -> None:
-        self._reading.append(work)
+    def has_time(self) -> bool:
+        """Return whether the slice for input has time left."""
+        return self.spent_s < self._slice_s
+
+    def read_soon(self, work: Work, *, is_heavy: bool) -> None:
+        self._reading[is_heavy].append(work)
         self._schedule()
 
-    def flush_soon(self, work: Work) -> None:
-        self._flushing.append(work)
+    def flush_soon(self, work: Work, *, is_heavy: bool) -> None:
+        self._flushing[is_heavy].append(work)
         if not self._is_scheduled:
             self._schedule()
 
@@ -69,23 +89,100 @@ class Scheduler:
             del lingering[work]
             work.end_lingering()
 
+    # -- Handlers
+
+    @coroutine
+    def pace(self, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+        """Await a handler, but resume it only while the handlers have time left in their slice.
+
+        One event can wake thousands of handlers: a read barrier, a write, or a disconnect.
+        """
+        took_s = 0.0
+        error: BaseException | None = None
+        try:
+            while True:
+                try:
+                    if self._handlers_s >= self._slice_s or any(self._waiting):
+                        yield from self._turn(is_heavy=took_s >= HEAVY_STEP_S).__await__()
+                except asyncio.CancelledError as cancelled:
+                    error = cancelled
+                    continue
+                self._step_began = began = monotonic()
+                try:
+                    awaited = handler.send(None) if error is None else handler.throw(error)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+                finally:
+                    error, took_s = None, monotonic() - began
+                    self._handlers_s += took_s
+                try:
+                    yield awaited
+                except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - passed on
+                    error = thrown
+        finally:
+            handler.close()
+
+    def is_handler_overdue(self) -> bool:
+        """Return whether the running handler has used a whole slice without waiting."""
+        return monotonic() - self._step_began >= self._slice_s
+
+    async def _turn(self, *, is_heavy: bool) -> None:
+        waiting, woken = self._waiting[is_heavy], asyncio.Event()
+        waiting[woken] = None
+        self._schedule()
+        try:
+            while True:
+                await woken.wait()
+                if self._handlers_s < self._slice_s:
+                    return
+                woken.clear()
+        finally:
+            del waiting[woken]
+
+    # -- One event loop iteration
+
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        reading, flushing = self._reading, self._flushing
+        self.spent_s = self._handlers_s = 0.0
         try:
-            self.spent_s = 0.0
-            while reading and self.spent_s < self._slice_s:
-                reading.popleft().read_backlog()
-            until = monotonic() + self._slice_s
-            for _ in range(len(flushing)):
-                flushing.popleft().flush(until)
-                if flushing and monotonic() >= until:
-                    break
+            if any(self._waiting):
+                self._wake()
+            if any(self._reading):
+                self._read()
+            self._flush()
         finally:
             self._is_scheduled = False
-            if reading or flushing:
+            if any(self._reading) or any(self._flushing) or any(self._waiting):
                 self._schedule()
+
+    def _wake(self) -> None:
+        self._is_heavy_first = first = not self._is_heavy_first
+        for is_heavy in first, not first:
+            for woken in islice(self._waiting[is_heavy], WAKES):
+                woken.set()
+
+    def _read(self) -> None:
+        light, heavy = self._reading
+        if len(self._waiting[False]) > WAKES:  # more input would only start more handlers
+            heavy = deque()
+        while (light or heavy) and self.spent_s < self._slice_s:
+            is_late = self.spent_s >= self._slice_s / 2
+            (heavy if heavy and (is_late or not light) else light).popleft().read_backlog()
+
+    def _flush(self) -> None:
+        light, heavy = self._flushing
+        until = monotonic() + self._slice_s
+        for _ in range(len(light)):
+            end = until - self._slice_s / 2 if heavy else until
+            light.popleft().flush(end)
+            if light and monotonic() >= end:
+                break
+        for _ in range(len(heavy)):
+            heavy.popleft().flush(until)
+            if monotonic() >= until:
+                break

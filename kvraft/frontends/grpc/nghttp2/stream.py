@@ -7,7 +7,7 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 from kvraft.api.buffers import BufferBudget
-from kvraft.frontends.grpc.nghttp2.engine import CANCEL, ENHANCE_YOUR_CALM, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.engine import CANCEL, Engine, Headers
 from kvraft.frontends.grpc.status import (
     DEADLINE_EXCEEDED,
     ENDS_INSIDE_MESSAGE,
@@ -19,6 +19,8 @@ from kvraft.frontends.metadata import Metadata
 
 QUEUED_BYTES: Final = 16 << 10
 """A handler waits before sending its next message while this many bytes are unsent."""
+STREAM_BYTES: Final = 2 << 10
+"""Memory of a stream itself. It counts against the budget while the stream waits for its client."""
 
 _PREFIX: Final = Struct(">BI")
 """The compression flag and the length that precede each gRPC message."""
@@ -37,6 +39,9 @@ class Call(Protocol):
 
     def respond(self) -> bool:
         """Send the response, after `Stream.respond_soon`. Return False if more work is left."""
+
+    def read_bytes(self) -> int | None:
+        """Return the request's size if the call is a read, whose response can be built later."""
 
     def eviction_status(self) -> Status:
         """Return the status with which the call fails if the node needs its memory."""
@@ -64,7 +69,7 @@ class Link(Protocol):
 
     def reset_after_status(self, stream: "Stream") -> None: ...
 
-    def discard_output(self, stream: "Stream", code: int) -> None: ...
+    def discard_output(self, stream: "Stream") -> None: ...
 
 
 class Stream:
@@ -75,7 +80,6 @@ class Stream:
         "_largest",
         "_link",
         "_partial",
-        "_retained",
         "_room",
         "_unacknowledged",
         "call",
@@ -85,6 +89,7 @@ class Stream:
         "id",
         "is_request_complete",
         "is_unary",
+        "retained",
         "unsent",
     )
 
@@ -93,7 +98,7 @@ class Stream:
         self.call: Call | None = None
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
-        self.unsent = self._largest = self._retained = self._unacknowledged = 0
+        self.unsent = self._largest = self.retained = self._unacknowledged = 0
         self.is_unary = self.has_headers = self.has_ended = False
         self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
@@ -155,7 +160,7 @@ class Stream:
     def retain(self, size: int) -> None:
         """Charge `size` more bytes of request data to the budget; negative to release them."""
         if not self.has_ended:
-            self._retained += size
+            self.retained += size
             self._record()
 
     # -- The response
@@ -192,8 +197,12 @@ class Stream:
         self._link.send_promptly()
         if self._link.engine.unsent(self.id) >= QUEUED_BYTES and not self.has_ended:
             self.update_unsent()
-            self._room = asyncio.get_running_loop().create_future()
-            await self._room
+            self._room = room = asyncio.get_running_loop().create_future()
+            self.retain(copy := self._largest)  # the handler still holds the message
+            try:
+                await room
+            finally:
+                self.retain(-copy)
 
     def update_unsent(self) -> None:
         """Account for the data that is still queued, and wake a handler that can send again."""
@@ -220,28 +229,37 @@ class Stream:
             link.reset_after_status(self)
         link.flush_soon()
         self._stop_call()
+        if status is not None and (size := sum(len(value) for _, value in trailers)) > STREAM_BYTES:
+            self.retained = size
+            self._record()
 
     # -- Ending the call early
 
     def expire(self) -> None:
         """End the call because its deadline has passed."""
         self.deadline = None
-        self._abort(DEADLINE_EXCEEDED, CANCEL)
+        if self.is_blocked():
+            self._link.engine.reset(self.id, CANCEL)
+            self._link.flush_soon()
+            self._stop_call()
+        else:
+            self.end(DEADLINE_EXCEEDED)
 
     def evict(self) -> None:
-        self._abort(None if self.call is None else self.call.eviction_status(), ENHANCE_YOUR_CALM)
-
-    def _abort(self, status: Status | None, code: int) -> None:
-        """Send the status if no data is queued in front of it. Otherwise, reset the stream."""
-        if status is not None and not self._link.engine.unsent(self.id):
-            self.end(status)
-        else:
+        if self.call is None or self.is_blocked():
             self.close()
-            self._link.discard_output(self, code)
+            self._link.discard_output(self)
+        else:
+            self.end(self.call.eviction_status())
+
+    def is_blocked(self) -> bool:
+        """Return whether a status would have to wait until the client reads."""
+        engine = self._link.engine
+        return self.has_headers and (engine.unsent(self.id) > 0 or engine.is_blocked(self.id))
 
     def close(self) -> None:
         """Stop the call and free its buffers, because the HTTP/2 stream is closed."""
-        if not self.has_ended:
+        if not self.has_ended or self.retained:
             self._stop_call()
         if self.unsent:
             self._set_unsent(0)
@@ -250,8 +268,8 @@ class Stream:
         call, self.call, self.has_ended = self.call, None, True
         if self._is_paused:
             self.resume()
-        if self._partial is not None or self._retained:
-            self._partial, self._retained = None, 0
+        if self._partial is not None or self.retained:
+            self._partial, self.retained = None, 0
             self._record()
         if call is not None:
             call.close()
@@ -265,7 +283,8 @@ class Stream:
 
     def _record(self) -> None:
         output = self.unsent and max(self.unsent, self._largest)  # a message is freed as a whole
-        self._link.budget.record(self, len(self._partial or b"") + self._retained + output)
+        size = len(self._partial or b"") + self.retained + output
+        self._link.budget.record(self, size and size + STREAM_BYTES)
 
 
 def _trailers_of(status: Status) -> Headers:
