@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks interop containers versions lint coverage chaos calls bench simulate protos docs clean
+.PHONY: help up down test smoke slow quick frameworks interop containers versions lint coverage chaos calls bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/containers
@@ -76,6 +76,10 @@ chaos: ## run all chaos scenarios, then each fault and recipe separately (about 
 calls: ## run 100,000 idempotent calls while workers and leaders are killed
 	@scripts/bootstrap.sh dev
 	@KVRAFT_CALLS=100000 $(BIN)/pytest -v -s chaos/test_idempotency.py
+
+fuzz: ## fuzz the gRPC frontend with new seeds, for 30 minutes or for MINUTES=N
+	@scripts/bootstrap.sh dev
+	@KVRAFT_FUZZ_SECONDS=$$((60 * $(or $(MINUTES),30))) $(BIN)/pytest -q -s tests/unit/frontend/test_frontend_fuzz.py
 
 simulate: ## run the simulator with 1,000 seeds
 	@scripts/bootstrap.sh dev

@@ -1,0 +1,83 @@
+"""Mutated conversations never crash the frontend, and leave nothing behind.
+
+`make fuzz` runs the test for a given time and with new seeds. The seeds determine the bytes that
+are sent, but not the timing.
+"""
+
+import asyncio
+import gc
+import os
+import sys
+import time
+from collections import Counter
+from itertools import count
+
+import pytest
+from frontend_fuzzer import Fuzzer
+from frontend_node import serving
+from raw_http2 import call
+
+from kvraft.node.memory import resident_bytes, return_gaps
+from kvraft.v1 import kv_pb2
+
+SECONDS = float(os.environ.get("KVRAFT_FUZZ_SECONDS", "0"))
+FIRST_SEED = int(os.environ.get("KVRAFT_FUZZ_SEED", time.time_ns() // 1_000 if SECONDS else 0))
+CONNECTIONS = 20
+ROUNDS = 25
+"""Number of rounds between two samples of the memory. The regular test runs only this many."""
+LIMITS = {"buffer_bytes": 1 << 20, "calls": 100, "streams": 20, "frontend_slice_ms": 2.0}
+"""Small limits, so that evictions, refusals and postponed work are common."""
+
+
+async def play_rounds(seeds, counts):
+    """Fuzz a new node, so that the growth of its store does not count as a leak."""
+    async with serving(**LIMITS) as served:
+        fuzzer, tasks = Fuzzer(served), asyncio.all_tasks()
+        for _ in range(ROUNDS):
+            played = [next(seeds) for _ in range(CONNECTIONS)]
+            await asyncio.gather(*map(fuzzer.play, played))
+            served.node.hold = False
+            served.node.release()
+            try:
+                await served.disconnect_all()
+                client = await served.connect()
+                client.send(call(1, "KVService/Get", kv_pb2.GetRequest(key=b"small")))
+                assert (await client.reply(1)).status == 0
+            except BaseException as error:
+                error.add_note(f"the seeds of this round start at KVRAFT_FUZZ_SEED={played[0]}")
+                raise
+        await served.disconnect_all()
+        assert len(asyncio.all_tasks() - tasks) <= 3, "only periodic tasks may remain"
+        counts += fuzzer.counts
+        counts["evictions"] += served.budget.evictions
+        counts["unary calls"] += sum(sum(m.ends.values()) for m in served.services.traffic.methods)
+
+
+def memory():
+    """Return the resident memory in MiB, and the number of Python's allocations."""
+    gc.collect()
+    return_gaps()
+    return resident_bytes() / (1 << 20), sys.getallocatedblocks()
+
+
+@pytest.mark.timeout(SECONDS + 300)
+def test_mutated_conversations_leave_nothing_behind(caplog):
+    caplog.set_level("ERROR")  # pytest keeps every record
+    seeds, counts, samples = count(FIRST_SEED), Counter(), []
+    began = shown = time.monotonic()
+    while not samples or time.monotonic() < began + SECONDS:
+        asyncio.run(play_rounds(seeds, counts))
+        samples.append(memory())
+        if time.monotonic() >= shown + SECONDS / 20:
+            shown = time.monotonic()
+            size, blocks = samples[-1]
+            sys.stdout.write(f"{shown - began:6.0f} s: {size:.1f} MiB, {blocks} allocations\n")
+            sys.stdout.flush()
+    totals = ", ".join(f"{number} {name}" for name, number in counts.items())
+    sys.stdout.write(f"seeds from {FIRST_SEED}: {totals}\n")
+
+    assert min(counts["evictions"], counts["unary calls"], counts["mutations"]) > 0
+    if warm := samples[len(samples) // 3 :] if len(samples) >= 12 else ():
+        first, last = warm[: len(warm) // 2], warm[len(warm) // 2 :]
+        assert min(size for size, _ in last) < min(size for size, _ in first) + 8
+        assert min(blocks for _, blocks in last) < min(blocks for _, blocks in first) + 2_000
