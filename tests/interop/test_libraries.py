@@ -224,13 +224,18 @@ def test_health(call):
     cancel(watch)
 
 
-def test_idle_streams_survive_the_pings_of_both_sides(caller_of, key):
+def test_idle_streams_survive_keepalive_pings(caller_of, key):
     """grpcio and grpc-js ping every 3 s, the others every 10 s. nginx only answers pings."""
     idle_ms = LIMITS.keepalive_ms + LIMITS.keepalive_timeout_ms + 4_000
     request = WatchRequest(key=key, progress_ms=idle_ms)
     callers = [caller_of(*route) for route in USABLE]  # builds the clients
+    spares = [open_watch(call, request) for call in callers]
     watches = [open_watch(call, request) for call in callers]
     started = time.monotonic()
+    # The node would also ping after 10 s. An unanswered cancellation lets the client ping first.
+    time.sleep(3)
+    for spare in spares:
+        spare.cancel()
 
     for watch in reversed(watches):
         assert not watch.response().events
