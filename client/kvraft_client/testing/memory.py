@@ -237,8 +237,10 @@ reset_in_child(MemoryStore._all.clear)  # noqa: SLF001 - the same module
 # -- Support for the `memory:` endpoint
 
 
-RETRY = RetrySettings(rounds_free=0, rounds_per_s=0.0)
-"""Disables client retries, because an in-memory store fails only when a test injects a fault."""
+RETRY = RetrySettings(rounds_free=0, rounds_per_s=0.0, attempt_s=3_600.0, probe_s=3_600.0)
+"""Disables client retries, because an in-memory store fails only when a test injects a fault. The
+only attempt gets the whole timeout of its call, so that a pause of the process does not fail it.
+"""
 
 
 def settings_for(config: ClientConfig) -> ClientConfig:

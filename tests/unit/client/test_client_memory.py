@@ -20,6 +20,7 @@ from kvraft_client import (
     Unavailable,
     actions,
 )
+from kvraft_client.policy.retry import RetrySettings
 from kvraft_client.testing import MemoryStore
 
 
@@ -203,3 +204,13 @@ def test_tasks_and_threads_share_a_store(store):
     assert asyncio.run(main()).version == 1
     with Client(store.endpoints) as kv:
         assert kv.get("n").value == b"100"
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_call_survives_a_pause_that_is_shorter_than_its_timeout(store, is_connected):
+    """The client does not retry, so its only attempt must get the whole timeout."""
+    with Client(store.endpoints, timeout=60.0) as kv:
+        if is_connected:
+            kv.put("key", "before")
+        store.soon(lambda: time.sleep(RetrySettings().attempt_s + 0.2))
+        assert kv.put("key", "after").value == b"after"
