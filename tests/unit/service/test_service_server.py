@@ -14,6 +14,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from service_node import ScriptedNode
+from service_pipe import Pipe, get
 from service_wire import Frontend, Wire, failing
 
 from kvraft.api.limits import ServiceLimits
@@ -316,15 +317,16 @@ def test_requests_refused_by_grpc_itself_were_not_applied() -> None:
 async def test_a_call_above_the_limit_was_not_applied(
     frontend: Frontend, node: ScriptedNode
 ) -> None:
-    server = frontend(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
+    server = frontend(Services(node, limits=ServiceLimits(calls=8)), "127.0.0.1:0")
     await server.start()
-    patient = AsyncClient(server.address, timeout=10.0)
     late = AsyncClient(server.address, timeout=10.0)
     few_tries = RetrySettings(rounds_free=3, rounds_per_s=0.0)
     late._caller.config = replace(late._caller.config, retry=few_tries)
-    async with patient, late:
-        assert await patient.get("key") is None  # its stream of calls stays open
-        with pytest.raises(Exhausted, match="more than 1 streams are in progress") as caught:
+    async with grpc.aio.insecure_channel(server.address) as channel, late:
+        for pipe in (others := [Pipe(Wire(node, server, channel)) for _ in range(8)]):
+            await pipe.send(get(1))
+            await pipe.receive(1)
+        with pytest.raises(Exhausted, match=f"more than {len(others)} streams are in") as caught:
             await late.put("key", "value")
     assert caught.value.outcome == "NOT_APPLIED"
     await server.stop(0)
