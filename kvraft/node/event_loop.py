@@ -82,18 +82,6 @@ VITAL = (
 """An uncaught exception in these packages stops the node, because its state may be corrupt. The API
 and the frontends hold no replicated state.
 """
-GRPC_LOGGER = "grpc._cython.cygrpc"
-_CLIENT_GONE = "ExecuteBatchError raised in core by servicer method"
-"""The message that gRPC logs, with a traceback, if a client disconnects before its response."""
-
-
-def quiet_about_clients() -> None:
-    """Stop gRPC from logging client disconnects as errors."""
-    logging.getLogger(GRPC_LOGGER).addFilter(_is_about_this_node)
-
-
-def _is_about_this_node(record: logging.LogRecord) -> bool:
-    return not record.getMessage().startswith(_CLIENT_GONE)
 
 
 def ends_the_node(error: BaseException | None) -> bool:
@@ -111,6 +99,14 @@ def ends_the_node(error: BaseException | None) -> bool:
 # -- Log
 
 
+_CLIENT_GONE = "ExecuteBatchError raised in core by servicer method"
+"""The error that grpcio's server logs if a client disconnects before its response."""
+
+
+def _is_about_this_node(record: logging.LogRecord) -> bool:
+    return not str(record.msg).startswith(_CLIENT_GONE)
+
+
 class LogHandler(logging.StreamHandler[TextIO]):
     """A log handler that drops lines instead of blocking when the stream is full.
 
@@ -120,6 +116,7 @@ class LogHandler(logging.StreamHandler[TextIO]):
 
     def __init__(self, stream: TextIO) -> None:
         super().__init__(stream)
+        self.addFilter(_is_about_this_node)
         self._dropped = 0
         number = stream.fileno()
         if not Path(f"/dev/fd/{number}").is_file():

@@ -37,7 +37,6 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, metadata_of
 from kvraft.datadir.salvage import members_with_data
-from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
@@ -45,7 +44,7 @@ from kvraft.net.tls import Certificates, TlsError
 from kvraft.node.address_monitor import AddressMonitor
 from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
-from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_clients
+from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
@@ -64,6 +63,7 @@ from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
 
 if TYPE_CHECKING:
+    from kvraft.frontends.grpc.grpcio_server import GrpcioServer
     from kvraft.frontends.http.server import HttpServer
 
 logger = logging.getLogger("kvraft")
@@ -245,9 +245,12 @@ class Server:
 
     def _build_grpc(
         self, services: Services, address: str, http: "HttpServer | None"
-    ) -> Nghttp2Server | GrpcioServer:
+    ) -> "Nghttp2Server | GrpcioServer":
         config = self._config
         if config.grpc_server is GrpcServerKind.GRPCIO:
+            # Only this server needs grpcio, which costs memory and startup time.
+            from kvraft.frontends.grpc.grpcio_server import GrpcioServer  # noqa: PLC0415
+
             return GrpcioServer(services, address, self._client_tls)
         server = Nghttp2Server(
             services,
@@ -357,7 +360,7 @@ class Server:
             self._driver.fatal(f"{type(error).__name__}: {error}")
 
     async def _shut_down(
-        self, service: Nghttp2Server | GrpcioServer, http: "HttpServer | None"
+        self, service: "Nghttp2Server | GrpcioServer", http: "HttpServer | None"
     ) -> None:
         """Reject new requests, transfer leadership, finish the requests in flight, and exit."""
         logger.info("stopping: draining")
@@ -430,7 +433,7 @@ def without_ipv6(address: Address) -> Address:
 def require_free(address: Address, use: str = "clients") -> int:
     """Check that `address` can be bound, and return the number of IP addresses it resolves to.
 
-    Raises BindError with the operating system's reason, which gRPC's own error omits.
+    Raises BindError with the operating system's reason, which grpcio's own error omits.
     """
     try:
         found = socket.getaddrinfo(
@@ -564,7 +567,6 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
         level=logging.INFO,
         format=f"%(asctime)s {name} %(levelname)s %(message)s",
     )
-    quiet_about_clients()
     allow_open_files()
     return_what_is_free()
     # If the node has restarted itself, the backup is already restored, so ignore --restore.

@@ -8,16 +8,13 @@ import sys
 from threading import Thread
 
 import pytest
-from grpc._cython import cygrpc
 
 from kvraft.node import event_loop as loop
 from kvraft.node.event_loop import (
-    GRPC_LOGGER,
     LogHandler,
     LoopLoad,
     busy_seconds,
     ends_the_node,
-    quiet_about_clients,
 )
 
 
@@ -51,24 +48,15 @@ def test_a_message_without_an_exception_does_not():
     assert not ends_the_node(None)
 
 
-def test_a_disconnected_client_is_not_logged(caplog):
-    logger = logging.getLogger(GRPC_LOGGER)
-    before = list(logger.filters)
-    quiet_about_clients()
-    try:
-        with caplog.at_level(logging.ERROR, GRPC_LOGGER):
-            logger.error("ExecuteBatchError raised in core by servicer method [%s]", "/Status")
-            logger.error("Unexpected [%s] raised by servicer method [%s]", "KeyError", "/Status")
-    finally:
-        logger.filters[:] = before
+def test_a_disconnected_client_of_grpcio_is_not_logged(tmp_path):
+    with (tmp_path / "log").open("w") as stream:
+        handler = LogHandler(stream)
+        for text in ("ExecuteBatchError raised in core", "Unexpected [KeyError] raised"):
+            record = {"msg": f"{text} by servicer method [%s]", "args": ("/Status",)}
+            handler.handle(logging.makeLogRecord(record))
 
-    assert [each.getMessage() for each in caplog.records] == [
-        "Unexpected [KeyError] raised by servicer method [/Status]"
-    ]
-
-
-def test_only_the_logger_of_grpc_is_filtered():
-    assert cygrpc._LOGGER.name == GRPC_LOGGER
+    logged = (tmp_path / "log").read_text()
+    assert logged == "Unexpected [KeyError] raised by servicer method [/Status]\n"
 
 
 def test_the_load_is_that_of_the_last_minute():

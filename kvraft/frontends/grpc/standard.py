@@ -1,34 +1,30 @@
 """The standard services of a gRPC server: health, and reflection for tools such as grpcurl."""
 
-import asyncio
-from collections.abc import AsyncIterator, Mapping
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Any
 
-from google.protobuf.descriptor import FileDescriptor
-from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.descriptor_pool import Default, DescriptorPool
 from grpc_health.v1 import health_pb2
-from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from kvraft.api.calls import Send
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import StatusCode
 from kvraft.api.requests import Unreadable
 from kvraft.api.services import SERVICES, Method, Services
+from kvraft.frontends.grpc.reflection import REFLECTION, ReflectionService
 from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError
-from kvraft.v1 import error_pb2
 
 
 def all_methods(services: Services) -> Mapping[str, Method]:
     """Return kvraft's methods and the standard ones, by their gRPC path."""
-    health, describe = HealthService(services), _REFLECTION.methods[0]
+    health, describe = HealthService(services), REFLECTION.methods[0]
+    reflection = ReflectionService((*SERVICES, _HEALTH.full_name))
     check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
     standard = {
         f"/{_HEALTH.full_name}/Check": Method(check, health.check),
         f"/{_HEALTH.full_name}/Watch": Method(watch, health.watch),
         # Older gRPC packages lack the types of `List`. Its request is empty, so any type will do.
         f"/{_HEALTH.full_name}/List": Method(check, health.list, is_encoded=True),
-        f"/{_REFLECTION.full_name}/{describe.name}": Method(describe, _Reflection().serve),
+        f"/{REFLECTION.full_name}/{describe.name}": Method(describe, reflection.serve),
     }
     for method in standard.values():
         method.checks_cluster = False
@@ -96,57 +92,3 @@ class HealthService:
             return _Response(status=_Response.SERVICE_UNKNOWN)
         serving = not self._health.is_stopped if service == LIVENESS else self._health.is_serving
         return _Response(status=_Response.SERVING if serving else _Response.NOT_SERVING)
-
-
-# -- Reflection, including the ErrorInfo type
-
-
-_REFLECTION = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
-ERROR_INFO: Final = "google.rpc.ErrorInfo"
-
-
-class _Pool:
-    """The default descriptor pool, extended by ErrorInfo.
-
-    ErrorInfo is not added to the default pool, because it would clash with the definition in
-    googleapis-common-protos.
-    """
-
-    def __init__(self) -> None:
-        self._all: Any = Default()
-        file = FileDescriptorProto(name="google/rpc/error_details.proto", package="google.rpc")
-        file.syntax = "proto3"
-        info = file.message_type.add()
-        error_pb2.ErrorInfo.DESCRIPTOR.CopyToProto(info)
-        info.field[2].type_name = f".{ERROR_INFO}.MetadataEntry"
-        pool = DescriptorPool()
-        pool.AddSerializedFile(file.SerializeToString())
-        self._error_info: FileDescriptor = pool.FindFileContainingSymbol(ERROR_INFO)
-
-    def FindFileContainingSymbol(self, name: str) -> FileDescriptor:
-        if name == ERROR_INFO:
-            return self._error_info
-        found: FileDescriptor = self._all.FindFileContainingSymbol(name)
-        return found
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._all, name)
-
-
-class _Reflection:
-    def __init__(self) -> None:
-        names = (*SERVICES, _HEALTH.full_name, _REFLECTION.full_name)
-        self._servicer = reflection.ReflectionServicer(names, pool=_Pool())
-        self._turns = asyncio.Lock()
-        """Makes the streams take turns, one request per event loop iteration."""
-
-    async def serve(
-        self, requests: AsyncIterator[Any], _context: RequestContext, send: Send[Any]
-    ) -> None:
-        async for request in requests:
-            async with self._turns:
-                (response,) = self._servicer.ServerReflectionInfo([_decoded(request)], None)
-                await asyncio.sleep(0)
-            del request  # an idle stream must not keep its last message
-            await send(response)
-            del response
