@@ -15,15 +15,15 @@ class ChannelHealth:
     """Tracks whether one gRPC channel is working, based on the results of its calls."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """Initially assume that the channel works. `now` is a function that returns the time in
-        seconds.
-        """
+        """`now` is a function that returns the time in seconds."""
         self._now = now
         self._lost_at: float | None = None
+        self.is_working = False
+        """Whether a response has arrived, and the connection has not failed since."""
 
     def heard(self) -> None:
         """Record that a response was received."""
-        self._lost_at = None
+        self._lost_at, self.is_working = None, True
 
     def failed(self, error: grpc.RpcError) -> None:
         """Record a failed call. Only errors that gRPC itself reports as UNAVAILABLE count as
@@ -40,13 +40,9 @@ class ChannelHealth:
             self._lost()
 
     def _lost(self) -> None:
+        self.is_working = False
         if self._lost_at is None:
             self._lost_at = self._now()
-
-    @property
-    def is_failing(self) -> bool:
-        """Whether the connection has failed since the last response."""
-        return self._lost_at is not None
 
     @property
     def is_lost(self) -> bool:

@@ -4,9 +4,9 @@
 import logging
 import os
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from sys import is_finalizing
 from typing import Generic, TypeVar
 
@@ -15,6 +15,7 @@ import grpc
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client import redirection
 from kvraft_client._async.discovery import Discovery
+from kvraft_client._async.recovery import Recovery
 from kvraft_client._async.redial import NodeSearch
 from kvraft_client._backends import aio as backend
 from kvraft_client._uwsgi import is_uwsgi_master
@@ -80,6 +81,12 @@ def session_is_over(address: str) -> AttemptError:
     )
 
 
+def _without_quorum(address: str) -> Failure:
+    """Return the failure for a node whose status shows that it has no quorum."""
+    text = "the node cannot reach a majority of the cluster"
+    return Failure("UNAVAILABLE", text, address, sent=False, reason="NO_QUORUM")
+
+
 class _PendingProbe:
     """A status request in flight to one endpoint, whose result other calls can wait for."""
 
@@ -124,6 +131,10 @@ class Probes:
                 del self._under_way[address]
             mine.over.set()
         return True
+
+    def is_asking(self, address: str) -> bool:
+        """Return whether a status request to an endpoint is in flight."""
+        return address in self._under_way
 
     async def _listen(self, question: _PendingProbe, address: str, limit_s: float) -> bool:
         if not await backend.wait(question.over, limit_s):
@@ -177,6 +188,7 @@ class Caller:
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self._probes = Probes(self._probe)
         self._budget = RetryBudget()
+        self.recovery = Recovery()
         self._channels: dict[object, backend.Channel] = {}
         """All open channels. The key of the channel that calls use is its address. An extra
         channel, which is being tried out or drained, is its own key.
@@ -351,6 +363,12 @@ class Caller:
         return self._endpoints.addresses
 
     @property
+    def preferred(self) -> str:
+        """The endpoint that most probably belongs to the leader, even if it has failed recently."""
+        with self.lock:
+            return self._endpoints.choose(inf) or self.addresses[0]
+
+    @property
     def is_closed(self) -> bool:
         """Whether the client was closed."""
         return self._closed
@@ -381,6 +399,7 @@ class Caller:
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
+            self.recovery.failed(failed.failure, self.now())
             wait_s = attempts.failed(failed.failure, self._endpoints, self.now(), self.uniform)
             if wait_s is not None and not self._closed:
                 unknown = failed.failure.outcome_of(attempts.effect) is Outcome.UNKNOWN
@@ -411,14 +430,21 @@ class Caller:
         )
         return None if asks_first else (address, channel)
 
-    async def reach(self, attempts: Attempts) -> str:
+    async def reach(self, attempts: Attempts, until: float = inf) -> str:
         """Choose an endpoint for the next attempt, and check that the endpoint is alive.
 
         The check is a status request, and is skipped if the endpoint is connected and has responded
         recently. It keeps the client from sending a non-retryable request over a dead connection.
+
+        During an outage, the call first waits for the nodes to return, at most until the time
+        `until`.
         """
         before = self.nesting.enter()
         try:
+            if self.recovery.outage.failures and (
+                cause := await self.recovery.hold(self, attempts, until)
+            ):
+                raise AttemptError(cause)
             return await self._reach(attempts)
         finally:
             self.nesting.leave(before)
@@ -441,12 +467,15 @@ class Caller:
             if await self._probes.ask(address, limit_s):
                 asked.add(address)
 
-    async def greet(self, address: str) -> None:
-        """Ask an endpoint for its node name and cluster ID, and remember both. Failures are
-        ignored.
+    async def greet(self, address: str, patience: float = 1.0) -> None:
+        """Ask an endpoint for its node name and cluster ID, and remember both. A failure is only
+        recorded. The factor `patience` lengthens the timeout.
         """
-        with suppress(AttemptError):
-            await self._probes.ask(address, self.config.retry.probe_s)
+        try:
+            await self._probes.ask(address, self.config.retry.probe_s * patience)
+        except AttemptError as failed:
+            with self.lock:
+                self.recovery.failed(failed.failure, self.now())
 
     async def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its node name and the leader's name. A node responds even without a
@@ -454,7 +483,7 @@ class Caller:
         """
         redials = self._endpoints.redials(address)
         try:
-            if redials.is_suspect:
+            if redials.is_suspect and address in self._channels:
                 status = await NodeSearch(self, address, redials).run(limit_s)
             else:
                 request = cluster_pb2.StatusRequest()
@@ -482,6 +511,9 @@ class Caller:
         with self.lock:
             if status.quorum_reachable:
                 redials.trust()
+                self.recovery.served()
+            else:
+                self.recovery.failed(_without_quorum(address), self.now())
             leader = status.leader if status.HasField("leader") else None
             self._endpoints.leader_is(
                 leader or None, status.header.raft_term, status.leader_endpoint
@@ -519,12 +551,14 @@ class Caller:
 
     def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
         """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
-        belongs to a different cluster.
+        belongs to a different cluster. `sent` is false for the response to a health check.
         """
         with self.lock:
             if self._endpoints.is_of(address, header.cluster_id):
                 self._endpoints.answered(address, header.node, header.raft_term, self.now())
                 self.metrics.replayed += header.replayed
+                if sent and self.recovery.outage.failures:
+                    self.recovery.served()
                 return
             strangers, before = self._endpoints.strangers(), self._strangers
             self._strangers = strangers
@@ -606,6 +640,14 @@ class Caller:
         for key in unused:
             await self._close(key, "the endpoint was removed")
 
+    async def disconnect(self, address: str) -> None:
+        """Close the channel to an endpoint, unless it is connected or a call is using it."""
+        channel = self._channels.get(address)
+        if channel is None or self._probes.is_asking(address):
+            return
+        if not (channel.is_ready() or channel.has_calls):
+            await self._close(address, "the connection failed")
+
     async def _close(self, key: object, reason: str) -> None:
         with self.lock:
             channel = self._channels.pop(key, None)
@@ -626,6 +668,7 @@ class Caller:
             # refer to those addresses.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
             self._budget = RetryBudget()
+            self.recovery.outage.failures.clear()
             channels = list(self._channels.values())
             self._channels.clear()
             if self._discovery is not None:
@@ -676,7 +719,9 @@ class Caller:
             self._channels.clear()
         for channel in channels:
             await channel.close()
-        if self._discovery is not None and self._parents is None:
-            await self._discovery.stop()
+        if self._parents is None:
+            await self.recovery.stop(self)
+            if self._discovery is not None:
+                await self._discovery.stop()
         if self._spare is not None:
             await self._spare.close()

@@ -172,9 +172,8 @@ class LoopWatchdog:
                 self._loop.call_soon_threadsafe(turned.set)
             except RuntimeError:  # The event loop has just been closed.
                 continue
-            if turned.wait(pause_s):
-                self._news.wait(pause_s)
-            else:
+            # Do not wait for `turned` itself, which would wake this thread twice in each interval.
+            if not self._news.wait(pause_s) and not turned.is_set():
                 self._renew_while_blocked(turned, asked_at)
 
     def _pause_s(self) -> float:

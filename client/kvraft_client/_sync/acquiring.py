@@ -408,7 +408,8 @@ class LockAcquirer:
             except AttemptError as failed:
                 if self._caller.is_closed:
                     raise ClientClosed("the client was closed while waiting for a lock") from failed
-                if failed.failure.code == "DEADLINE_EXCEEDED" and failed.failure.reason is None:
+                failure = failed.failure
+                if failure.sent and failure.code == "DEADLINE_EXCEEDED" and failure.reason is None:
                     # The server never times out this stream, so DEADLINE_EXCEEDED means that the
                     # client's time limit for acquiring the lock has expired.
                     raise self._timeout() from failed

@@ -5,9 +5,9 @@
 import logging
 import os
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from sys import is_finalizing
 from typing import Generic, TypeVar
 
@@ -16,6 +16,7 @@ import grpc
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client import redirection
 from kvraft_client._sync.discovery import Discovery
+from kvraft_client._sync.recovery import Recovery
 from kvraft_client._sync.redial import NodeSearch
 from kvraft_client._backends import threads as backend
 from kvraft_client._uwsgi import is_uwsgi_master
@@ -81,6 +82,12 @@ def session_is_over(address: str) -> AttemptError:
     )
 
 
+def _without_quorum(address: str) -> Failure:
+    """Return the failure for a node whose status shows that it has no quorum."""
+    text = "the node cannot reach a majority of the cluster"
+    return Failure("UNAVAILABLE", text, address, sent=False, reason="NO_QUORUM")
+
+
 class _PendingProbe:
     """A status request in flight to one endpoint, whose result other calls can wait for."""
 
@@ -125,6 +132,10 @@ class Probes:
                 del self._under_way[address]
             mine.over.set()
         return True
+
+    def is_asking(self, address: str) -> bool:
+        """Return whether a status request to an endpoint is in flight."""
+        return address in self._under_way
 
     def _listen(self, question: _PendingProbe, address: str, limit_s: float) -> bool:
         if not backend.wait(question.over, limit_s):
@@ -178,6 +189,7 @@ class Caller:
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self._probes = Probes(self._probe)
         self._budget = RetryBudget()
+        self.recovery = Recovery()
         self._channels: dict[object, backend.Channel] = {}
         """All open channels. The key of the channel that calls use is its address. An extra
         channel, which is being tried out or drained, is its own key.
@@ -352,6 +364,12 @@ class Caller:
         return self._endpoints.addresses
 
     @property
+    def preferred(self) -> str:
+        """The endpoint that most probably belongs to the leader, even if it has failed recently."""
+        with self.lock:
+            return self._endpoints.choose(inf) or self.addresses[0]
+
+    @property
     def is_closed(self) -> bool:
         """Whether the client was closed."""
         return self._closed
@@ -382,6 +400,7 @@ class Caller:
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
+            self.recovery.failed(failed.failure, self.now())
             wait_s = attempts.failed(failed.failure, self._endpoints, self.now(), self.uniform)
             if wait_s is not None and not self._closed:
                 unknown = failed.failure.outcome_of(attempts.effect) is Outcome.UNKNOWN
@@ -412,14 +431,21 @@ class Caller:
         )
         return None if asks_first else (address, channel)
 
-    def reach(self, attempts: Attempts) -> str:
+    def reach(self, attempts: Attempts, until: float = inf) -> str:
         """Choose an endpoint for the next attempt, and check that the endpoint is alive.
 
         The check is a status request, and is skipped if the endpoint is connected and has responded
         recently. It keeps the client from sending a non-retryable request over a dead connection.
+
+        During an outage, the call first waits for the nodes to return, at most until the time
+        `until`.
         """
         before = self.nesting.enter()
         try:
+            if self.recovery.outage.failures and (
+                cause := self.recovery.hold(self, attempts, until)
+            ):
+                raise AttemptError(cause)
             return self._reach(attempts)
         finally:
             self.nesting.leave(before)
@@ -442,12 +468,15 @@ class Caller:
             if self._probes.ask(address, limit_s):
                 asked.add(address)
 
-    def greet(self, address: str) -> None:
-        """Ask an endpoint for its node name and cluster ID, and remember both. Failures are
-        ignored.
+    def greet(self, address: str, patience: float = 1.0) -> None:
+        """Ask an endpoint for its node name and cluster ID, and remember both. A failure is only
+        recorded. The factor `patience` lengthens the timeout.
         """
-        with suppress(AttemptError):
-            self._probes.ask(address, self.config.retry.probe_s)
+        try:
+            self._probes.ask(address, self.config.retry.probe_s * patience)
+        except AttemptError as failed:
+            with self.lock:
+                self.recovery.failed(failed.failure, self.now())
 
     def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its node name and the leader's name. A node responds even without a
@@ -455,7 +484,7 @@ class Caller:
         """
         redials = self._endpoints.redials(address)
         try:
-            if redials.is_suspect:
+            if redials.is_suspect and address in self._channels:
                 status = NodeSearch(self, address, redials).run(limit_s)
             else:
                 request = cluster_pb2.StatusRequest()
@@ -483,6 +512,9 @@ class Caller:
         with self.lock:
             if status.quorum_reachable:
                 redials.trust()
+                self.recovery.served()
+            else:
+                self.recovery.failed(_without_quorum(address), self.now())
             leader = status.leader if status.HasField("leader") else None
             self._endpoints.leader_is(
                 leader or None, status.header.raft_term, status.leader_endpoint
@@ -520,12 +552,14 @@ class Caller:
 
     def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
         """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
-        belongs to a different cluster.
+        belongs to a different cluster. `sent` is false for the response to a health check.
         """
         with self.lock:
             if self._endpoints.is_of(address, header.cluster_id):
                 self._endpoints.answered(address, header.node, header.raft_term, self.now())
                 self.metrics.replayed += header.replayed
+                if sent and self.recovery.outage.failures:
+                    self.recovery.served()
                 return
             strangers, before = self._endpoints.strangers(), self._strangers
             self._strangers = strangers
@@ -607,6 +641,14 @@ class Caller:
         for key in unused:
             self._close(key, "the endpoint was removed")
 
+    def disconnect(self, address: str) -> None:
+        """Close the channel to an endpoint, unless it is connected or a call is using it."""
+        channel = self._channels.get(address)
+        if channel is None or self._probes.is_asking(address):
+            return
+        if not (channel.is_ready() or channel.has_calls):
+            self._close(address, "the connection failed")
+
     def _close(self, key: object, reason: str) -> None:
         with self.lock:
             channel = self._channels.pop(key, None)
@@ -627,6 +669,7 @@ class Caller:
             # refer to those addresses.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
             self._budget = RetryBudget()
+            self.recovery.outage.failures.clear()
             channels = list(self._channels.values())
             self._channels.clear()
             if self._discovery is not None:
@@ -677,7 +720,9 @@ class Caller:
             self._channels.clear()
         for channel in channels:
             channel.close()
-        if self._discovery is not None and self._parents is None:
-            self._discovery.stop()
+        if self._parents is None:
+            self.recovery.stop(self)
+            if self._discovery is not None:
+                self._discovery.stop()
         if self._spare is not None:
             self._spare.close()

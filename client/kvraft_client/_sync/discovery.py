@@ -6,15 +6,16 @@ This module does the I/O; `policy.discovery` makes the decisions.
 
 import logging
 import weakref
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._sync.member_watches import MemberWatches
+from kvraft_client._sync.recovery import Recovering, Recovery
 from kvraft_client._backends import threads as backend
 from kvraft_client._uwsgi import is_uwsgi_master
-from kvraft_client.config import ClientConfig, is_endpoint
+from kvraft_client.config import is_endpoint
 from kvraft_client.policy import discovery as policy
 from kvraft_client.policy.retry import Endpoints, Failure
 from kvraft_client.rpc import MEMBERS, STATUS, Method, Request, Response
@@ -22,31 +23,17 @@ from kvraft_client.rpc import MEMBERS, STATUS, Method, Request, Response
 _LOG = logging.getLogger("kvraft_client")
 
 
-class Connections(Protocol):
+class Connections(Recovering, Protocol):
     """The client internals that endpoint discovery needs. Implemented by `Caller`."""
 
-    config: ClientConfig
-    lock: Any
-    nesting: backend.Nesting
-    now: Callable[[], float]
-
-    @property
-    def uniform(self) -> Callable[[], float]:
-        """The source of random numbers in [0, 1)."""
+    recovery: Recovery
 
     @property
     def cluster_id(self) -> int:
         """The ID of the client's cluster; 0 while it is unknown."""
 
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client was closed."""
-
     def channel(self, address: str) -> backend.Channel:
         """Return the channel that calls to an endpoint use."""
-
-    def greet(self, address: str) -> None:
-        """Ask an endpoint for its node name and cluster ID, and remember both."""
 
     def ask(
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
@@ -131,22 +118,27 @@ class Discovery:
         if caller is None or caller.is_closed:
             return False
         try:
-            self._look(caller)
+            if not caller.recovery.defers_poll(caller):
+                self._look(caller)
         except Exception as failed:  # noqa: BLE001 - the next poll may succeed
             _LOG.debug("could not refresh the member list: %s", failed)
         return not caller.is_closed
 
     def _look(self, caller: Connections) -> None:
         given, endpoints = caller.config.endpoints, self.endpoints
+        with caller.lock:  # During an outage, the recovery checks these endpoints.
+            down = caller.recovery.outage.unreached(endpoints.addresses)
         for address in given:
-            if not caller.cluster_id:
+            if not caller.cluster_id and address not in down:
                 caller.greet(address)
         cluster_id = caller.cluster_id
         if not cluster_id:
             return
-        heard = self._report(caller, cluster_id)
+        heard = self._report(caller, cluster_id, down)
         with caller.lock:
-            asked = policy.to_check(given, endpoints.names(), heard)
+            asked = [
+                it for it in policy.to_check(given, endpoints.names(), heard) if it not in down
+            ]
         questions = [partial(_name_at, caller, each, cluster_id) for each in asked]
         names = backend.gather(questions) if questions else []
         checked = {address: name for address, name in zip(asked, names, strict=True) if name}
@@ -161,14 +153,16 @@ class Discovery:
         # progress can finish.
         caller.close_all_but({*before, *now})
         if not is_uwsgi_master():  # That process must not keep a stream open.
-            self._watches.listen(map(caller.channel, now))
+            self._watches.listen(caller.channel(each) for each in now if each not in down)
 
-    def _report(self, caller: Connections, cluster_id: int) -> policy.MemberReport:
+    def _report(
+        self, caller: Connections, cluster_id: int, down: list[str]
+    ) -> policy.MemberReport:
         """Return the confirmed member list, or else every address that may lead to a member."""
         with caller.lock:
             listed, self._listed = list(self._listed), {}
         try:
-            heard = self._hear(caller, cluster_id)
+            heard = self._hear(caller, cluster_id, down)
             if heard.confirmed is None:
                 with caller.lock:
                     return policy.MemberReport(hearsay=[*heard.hearsay, *listed, *self._listed])
@@ -177,11 +171,13 @@ class Discovery:
         finally:
             self._remember(listed, cluster_id)
 
-    def _hear(self, caller: Connections, cluster_id: int) -> policy.MemberReport:
+    def _hear(
+        self, caller: Connections, cluster_id: int, down: list[str]
+    ) -> policy.MemberReport:
         """Ask each endpoint in turn for the member list, until one returns a list confirmed by a
-        quorum.
+        quorum. The endpoints in `down` are skipped.
         """
-        tried: list[str] = []
+        tried = list(down)
         hearsay: list[str] = []
         while True:
             with caller.lock:
@@ -193,6 +189,8 @@ class Discovery:
                 request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
                 answer = caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
                 if isinstance(answer, Failure):
+                    with caller.lock:
+                        caller.recovery.failed(answer, caller.now())
                     if answer.reason is not None:
                         # The node is up but has no quorum. Its local member list may still be
                         # useful.

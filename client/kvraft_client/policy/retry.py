@@ -70,6 +70,21 @@ class Failure:
     replayed: bool = False
     """Whether this is the stored error of an earlier request with the same request ID."""
 
+    @property
+    def is_of_unfit_node(self) -> bool:
+        """Whether the node did not respond, or cannot serve calls for now."""
+        return self.reason in _UNFIT_NODE
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether nothing was listening at the endpoint."""
+        return _REFUSED in self.message
+
+    @property
+    def is_misfit(self) -> bool:
+        """Whether the connection failed because of wrong TLS or port settings."""
+        return not self.sent and any(each in self.message for each in _MISFITS)
+
     def outcome_of(self, effect: Effect) -> Outcome:
         """Return the outcome of this attempt, for a method with the given effect.
 
@@ -565,6 +580,11 @@ class Attempts:
         """The outcome of the whole call: UNKNOWN if any attempt may have been applied."""
         return Outcome.UNKNOWN if self._maybe_applied else Outcome.NOT_APPLIED
 
+    @property
+    def last_chance(self) -> float:
+        """The time after which no retry may start."""
+        return self.deadline - self._reserve_s if self._is_mutation else self.deadline
+
     def endpoint(self, endpoints: Endpoints, now: float) -> str:
         """Return the endpoint for the next attempt. Each endpoint is tried once before any is tried
         again.
@@ -636,10 +656,9 @@ class Attempts:
             self._failures > OWN_TRIES or failure.reason == "OVERLOAD"
         ):
             wait = max(wait, self._shared.take(now))
-        reserve_s = self._reserve_s if self._is_mutation else 0.0
         self._all_unfit &= failure.reason in (OLDER_NODE, OTHER_CLUSTER)
         is_over = self._waits > self._rounds(failure) or (self._all_unfit and wait > 0.0)
-        if is_over or now + wait + reserve_s >= self.deadline:
+        if is_over or now + wait >= self.last_chance:
             return None
         if self._is_too_late(now + wait):
             return None
@@ -659,12 +678,12 @@ class Attempts:
         # After the `pop` above, this adds the endpoint at the end, so the dict stays ordered by
         # time of failure.
         self._unreached[failure.endpoint] = failure
-        telling = [each for each in self._unreached.values() if _REFUSED not in each.message]
+        telling = [each for each in self._unreached.values() if not each.is_refusal]
         return telling[-1] if telling else failure
 
     def _rounds(self, failure: Failure) -> int:
         """Return the maximum number of backoffs for this kind of failure."""
-        self._all_misfits &= not failure.sent and any(each in failure.message for each in _MISFITS)
+        self._all_misfits &= failure.is_misfit
         return _ROUNDS_SILENT if self._all_misfits else _ROUNDS.get(failure.reason, self._budget)
 
     def _stays_unknown(self, failure: Failure, *, before: bool) -> bool:
@@ -696,7 +715,7 @@ class Attempts:
     ) -> None:
         if failure.code == "DEADLINE_EXCEEDED":
             self._patience_s = 2 * self._limit_s
-        if failure.reason in _UNFIT_NODE:
+        if failure.is_of_unfit_node:
             endpoints.redials(failure.endpoint).suspect(now, len(endpoints.addresses))
         if failure.reason is None:
             endpoints.failed(failure.endpoint, now, random())
