@@ -24,6 +24,7 @@ from benchmarks import (
     memory,
     memory_peers,
     one_loop,
+    outage,
     overload,
     scale,
     side_by_side,
@@ -41,6 +42,7 @@ Part = Callable[[Progress, Sizes], list[Row]]
 PARTS: dict[str, Part] = {
     "startup": startup.run,
     "failover": failover.run,
+    "outage": outage.run,
     "writes": writes.run,
     **{name: partial(side_by_side.run, [name]) for name in side_by_side.CASES},
     "memory": memory.run,

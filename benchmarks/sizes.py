@@ -12,6 +12,10 @@ class Sizes:
     silences: int = 5
     settle_s: float = 1.0
     """Seconds of normal writes between two leader failures."""
+    outage_clients: int = 250
+    """Number of clients in one process during an outage."""
+    outage_s: float = 5.0
+    """Seconds of an outage before its cost is measured, or before the nodes restart."""
     keys: int = 100_000
     overwrites: int = 1_000_000
     restarts: int = 3
@@ -71,6 +75,8 @@ QUICK = Sizes(
     kills=1,
     silences=1,
     settle_s=0.1,
+    outage_clients=2,
+    outage_s=0.2,
     keys=500,
     overwrites=1_000,
     restarts=1,

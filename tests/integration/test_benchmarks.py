@@ -28,6 +28,14 @@ GO_FIGURES = (
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},
     "failover": {"failover, kill -9 of the leader", "failover, SIGSTOP of the leader"},
+    "outage": {
+        "restart of all nodes to serving, 8 clients",
+        *(
+            f"outage, {fault} of all nodes, {group}"
+            for fault in ("kill -9", "SIGSTOP")
+            for group in ("async clients: 1", "sync clients: 1", "async clients: 2")
+        ),
+    },
     "writes": {"put, 1 callers", "put, 16 callers"},
     "memory": {
         "resident, no keys",
