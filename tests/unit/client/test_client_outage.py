@@ -20,6 +20,7 @@ from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuor
 from kvraft_client._backends import aio, threads
 from kvraft_client._sync.caller import AttemptError
 from kvraft_client.policy import outage
+from kvraft_client.policy.progress import Phase
 from kvraft_client.policy.retry import Failure
 
 
@@ -192,8 +193,9 @@ def test_a_waiting_watch_keeps_its_timeout_and_can_be_closed(endpoint, monkeypat
         assert events.result(30) == []
 
 
-def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start):
+def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start, monkeypatch):
     """A health check that times out is not the end of the time for acquiring the lock."""
+    monkeypatch.setattr(outage, "OUTAGE_AFTER_S", 3_600.0)
     node = start()
     with (
         ThreadPoolExecutor() as pool,
@@ -209,9 +211,9 @@ def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start):
             real(address, limit_s)
 
         with other.lock("job"):
-            waiter = pool.submit(lambda: kv.lock("job").acquire().release())
-            until(lambda: len(node.named("Acquire")) == 2)
-            kv.get("k")  # The pipeline has delivered the earlier response.
+            lock = kv.lock("job", ttl=600)
+            waiter = pool.submit(lambda: lock.acquire().release())
+            until(lambda: lock.phase is Phase.QUEUED)
             kv._caller._probes._ask = ask
             kv._caller._close(node.endpoint, "the connection broke")
             until(lambda: not timeouts)
