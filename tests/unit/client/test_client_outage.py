@@ -253,7 +253,9 @@ async def test_failed_calls_leave_no_call_objects():
             with suppress(KvraftError):
                 await kv.get("k", timeout=0.1)
 
-            await asyncio.to_thread(until, lambda: len(calls()) <= before)
+            async with asyncio.timeout(30):
+                while len(calls()) > before:
+                    await asyncio.sleep(0.1)
     finally:
         gc.enable()
 
