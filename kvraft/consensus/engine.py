@@ -52,6 +52,10 @@ APPLY_PAUSE_S: Final = 0.001
 """Delay before a follower applies committed entries. When the leader and the follower share a
 machine, the delay leaves the CPU free for the leader's response to the client.
 """
+APPLY_BACKLOG: Final = 16
+"""While more commits are about to follow and no client waits for them, a follower lets up to this
+many committed entries wait for its next timer tick. Applying them together takes less CPU time.
+"""
 
 
 class RaftEngine:
@@ -589,10 +593,15 @@ class RaftEngine:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
-        runtime = self._shared.runtime
+        shared, runtime = self._shared, self._shared.runtime
         if self._reads.waiting:
             runtime.wake()
-        elif (now := runtime.now()) >= self._apply_at:
+            return
+        commit = shared.journal.commit
+        can_wait = commit < shared.journal.last_index and not shared.application.has_waiters
+        if can_wait and commit - shared.syncobj.applied < APPLY_BACKLOG:
+            return
+        if (now := runtime.now()) >= self._apply_at:
             self._apply_at = now + APPLY_PAUSE_S
             runtime.wake_in(APPLY_PAUSE_S)
 

@@ -242,6 +242,10 @@ class Application(Protocol):
     def apply(self, index: int, payload: bytes) -> object:
         """Apply a committed entry, once per index and in order. An exception stops the node."""
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether a client, such as a watcher, waits for this node to apply entries."""
+
     def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
         """Return the disk IDs and the member list that a log entry contains, without applying it.
 

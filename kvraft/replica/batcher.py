@@ -238,7 +238,7 @@ class Batcher:
         """Propose the queued commands, up to the limit on entries in flight."""
         if now < self._gather_until and self.is_gathering:
             return
-        while (self._first or self._queue) and self._may_propose():
+        while (self._first or self._queue) and self.may_propose():
             batch = self._take(now)
             self.overloaded = None
             is_left = bool(self._first or self._queue)
@@ -251,7 +251,7 @@ class Batcher:
                 congestion.at = now
                 self._propose(stamp_ms, batch, now)
 
-    def _may_propose(self) -> bool:
+    def may_propose(self) -> bool:
         """Return whether the limit on uncommitted log entries allows another proposal.
 
         Under light load (the last entry has only one command), one extra entry is allowed. This

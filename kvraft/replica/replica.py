@@ -234,8 +234,8 @@ class Replica:
         self._leading: LeaderState | None = None
         self._stopping = False
         self._has_accepted = False
-        """Whether a request has passed the quorum check in this event loop iteration. The check
-        runs only once per iteration.
+        """Whether a request has passed the quorum check since the last tick. The check runs only
+        once per tick, and consensus repeats it for each proposal and read barrier.
         """
         self._slice_at = 0.0
         self.consensus = build_consensus(self)
@@ -336,7 +336,8 @@ class Replica:
             done(denied)
             return
         self._readers.add(deadline, done, reads)
-        self._accepted()
+        self._has_accepted = True
+        self._environment.wake()
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
         nonce = int(self._environment.random() * (1 << 53)) + 1
@@ -549,6 +550,10 @@ class Replica:
 
     members_in = staticmethod(members_in)
 
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self.watches) or self.locks.is_busy
+
     def apply(self, index: int, payload: bytes) -> AppliedBatch:
         begun = self.now()
         flight = self._batcher.known(payload)
@@ -659,12 +664,6 @@ class Replica:
             return self._no_quorum(f"{self.name} is waiting for its cluster to be bootstrapped")
         return None
 
-    def _accepted(self) -> None:
-        """Wake the event loop, so that accepted commands and reads are started promptly."""
-        if not self._has_accepted:
-            self._has_accepted = True
-            self._environment.wake()
-
     def _on_forward(self, peer: str, forward: Forward) -> None:
         """Handle a command from a follower. A forwarded command is never forwarded again."""
         deadline = self.now() + forward.left_ms / 1000
@@ -708,8 +707,11 @@ class Replica:
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
         self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
-        if not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
-            self._accepted()
+        if not self._batcher.may_propose():  # the batcher wakes the loop after the entry in flight
+            self._has_accepted = True
+        elif not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
+            self._has_accepted = True
+            self._environment.wake()
 
     def _no_quorum(self, text: str) -> Denied:
         limits = self._limits

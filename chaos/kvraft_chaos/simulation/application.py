@@ -136,6 +136,8 @@ class Ledger:
         self.led_at: list[tuple[int, int]] = []
         """The term and the applied index at each moment when this process became leader."""
         self.join_requests = 0
+        self.has_waiters = True
+        """Whether a follower applies each entry promptly, as it does for a watcher."""
         self.snapshot_every = 0
         """Number of log entries between snapshots; 0 disables automatic snapshots."""
         self.slice_bytes = 16 * BLOCK_BYTES

@@ -1,10 +1,13 @@
 """Commits are announced with the next append, or soon after."""
 
+from collections import Counter
+from itertools import pairwise
+
 import pytest
 from engines import hear, status, wake_in_time, write, write_at_once
 
 from kvraft.consensus import messages
-from kvraft.consensus.engine import APPLY_PAUSE_S
+from kvraft.consensus.engine import APPLY_BACKLOG, APPLY_PAUSE_S
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat
 from kvraft.consensus.settings import Timing
 from kvraft_chaos.simulation.node import Settings
@@ -183,3 +186,30 @@ def test_a_follower_applies_after_a_pause_unless_a_read_waits(monkeypatch, reads
     pauses.sort()
     middle = pauses[len(pauses) // 2]
     assert middle == pytest.approx(0.0 if reads else APPLY_PAUSE_S, abs=STEP)
+
+
+@pytest.mark.parametrize("tick_ms", [20, 90])
+def test_a_follower_without_waiters_applies_a_stream_of_writes_in_batches(monkeypatch, tick_ms):
+    with World(settings=Settings(timing=Timing(tick_ms=tick_ms), delay=(DELAY, DELAY))) as world:
+        world.boot("A")
+        for name in world.names:
+            write_at_once(process(world, name))
+            wake_in_time(process(world, name))
+        follower, batches = process(world, "B"), Counter()
+        follower.ledger.has_waiters = False
+        apply = follower.ledger.apply
+
+        def applied(index, payload):
+            batches[world.now] += 1
+            return apply(index, payload)
+
+        monkeypatch.setattr(follower.ledger, "apply", applied)
+        for _ in range(100):
+            commit(world)
+        after_the_last = soon(world, world.converged)
+
+    assert batches.total() == 100
+    assert len(batches) <= 20
+    assert max(batches.values()) <= APPLY_BACKLOG + 2
+    assert max(b - a for a, b in pairwise(batches)) <= tick_ms / 1000 + APPLY_PAUSE_S
+    assert after_the_last < SOON + APPLY_PAUSE_S + 4 * DELAY

@@ -103,6 +103,27 @@ def test_a_waiting_acquire_wakes_the_loop_once_its_lock_is_released(held):
     assert held.runtime.woken == woken + 1
 
 
+def test_a_command_behind_an_entry_in_flight_wakes_the_loop_only_after_that_entry(rig):
+    rig.submit(Put(b"a", b"v"))
+    rig.submit(Put(b"b", b"v"))
+    rig.tick()
+    woken = rig.runtime.woken
+    rig.submit(Put(b"c", b"v"))
+    assert rig.runtime.woken == woken
+    rig.consensus.commit()
+    assert rig.runtime.woken == woken + 1
+
+
+def test_a_read_behind_such_a_command_wakes_the_loop_at_once(rig):
+    rig.submit(Put(b"a", b"v"))
+    rig.submit(Put(b"b", b"v"))
+    rig.tick()
+    rig.submit(Put(b"c", b"v"))
+    woken = rig.runtime.woken
+    rig.replica.read_barrier(rig.deadline, lambda _: None)
+    assert rig.runtime.woken == woken + 1
+
+
 def test_a_full_entry_of_acquires_is_proposed_at_once(make_rig):
     rig = make_rig(limits=replace(ReplicaLimits(), batch_commands=2))
     rig.bootstrap()

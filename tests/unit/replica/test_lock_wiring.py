@@ -107,3 +107,9 @@ def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
     follower.tick(0.2)
     assert isinstance(stream.ended, Denied)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.NO_QUORUM, Outcome.UNKNOWN)
+
+
+def test_a_replica_has_waiters_while_a_lock_stream_is_open(follower) -> None:
+    assert not follower.replica.has_waiters
+    opened(follower, acquire(b"1"))
+    assert follower.replica.has_waiters

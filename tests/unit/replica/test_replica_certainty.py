@@ -287,12 +287,11 @@ def test_confirmed_readers_are_forgotten(follower):
 def test_the_quorum_is_checked_once_per_tick(rig):
     """The quorum is asked about once a turn of the loop, not once a command."""
     first = rig.submit(Put(b"a", b"v"))
-    woken = rig.runtime.woken
     rig.consensus.reachable = False
     second = rig.submit(Put(b"b", b"v"))
     reads = []
     rig.replica.read_barrier(rig.deadline, reads.append)
-    assert (first, second, reads, rig.runtime.woken) == ([], [], [], woken)
+    assert (first, second, reads) == ([], [], [])
 
     rig.tick()
     third = rig.submit(Put(b"c", b"v"))

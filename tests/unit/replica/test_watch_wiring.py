@@ -78,3 +78,11 @@ def test_a_follower_without_a_leader_ends_its_watches(follower) -> None:
     follower.tick(0.2)
     assert watcher.ended is not None
     assert watcher.ended.reason is Reason.NO_QUORUM
+
+
+def test_a_replica_has_waiters_while_a_watch_is_open(follower) -> None:
+    assert not follower.replica.has_waiters
+    watcher = opened(follower)
+    assert follower.replica.has_waiters
+    watcher.close()
+    assert not follower.replica.has_waiters
