@@ -89,7 +89,7 @@ class Unanswered:
     async def send(self, response: object) -> None:
         """Send a response. Raises CallError if the stream is evicted while it waits."""
         self._writer = writer = asyncio.current_task()
-        self.update()
+        self._budget.record(self, self._size())
         try:
             await self._send(response)
             if self._is_evicted:

@@ -562,7 +562,7 @@ class RaftEngine:
         shared, leader = self._shared, self._leadership.current
         syncobj = shared.syncobj
         if leader is not None:
-            if syncobj.commit > leader.commit_notices.newest:
+            if shared.journal.commit > leader.commit_notices.newest:
                 leader.commit_notices.schedule()
             if not leader.may_propose and shared.journal.term_at(syncobj.applied) == shared.term:
                 leader.may_propose = True

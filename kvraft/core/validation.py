@@ -108,9 +108,11 @@ def not_int64(field: str, number: int | None) -> Refused | None:
 
 def name_refusal(field: str, name: bytes, limit: int) -> Refused | None:
     """Return an error unless a key or lock name has 1 to `limit` bytes."""
-    if not name:
-        return invalid(f"{field}: must be 1 to {limit} bytes, got 0")
-    return too_large(field, len(name), limit)
+    if 0 < len(name) <= limit:
+        return None
+    return too_large(field, len(name), limit) or invalid(
+        f"{field}: must be 1 to {limit} bytes, got 0"
+    )
 
 
 def range_refusal(start: bytes, end: bytes | None, limits: RequestLimits) -> Refused | None:
