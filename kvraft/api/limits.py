@@ -60,6 +60,7 @@ class ServiceLimits:
     pipeline_calls: int = 4_096
     """Maximum number of unanswered calls on a pipeline stream. At the limit, the node stops reading
     the stream. Messages are read whole, so the count can exceed the limit by one message.
+    While all streams together have twice `calls` unanswered calls, the limit is 32.
     """
     pipeline_bytes: int = 16 << 20
     """Maximum total size of the unanswered requests on a pipeline stream."""

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any
 
 from kvraft.api.buffers import CALL_BYTES, Unanswered
@@ -56,6 +57,10 @@ NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) -
 """The types of calls that an overloaded node rejects without parsing them. Rejecting a call must be
 very cheap, or the node would have no time left for the writes that it has accepted.
 """
+MODEST_CALLS = 32
+"""A stream may have this many unanswered calls even if all streams together have too many."""
+LARGE_REPLY_BYTES = 4 << 10
+"""The time spent on a message of replies is checked after each reply of this size."""
 _Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier."""
 
@@ -71,6 +76,8 @@ class Pipelines(OpenStreams):
         """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
         self.slicing = asyncio.Lock()
         """Makes streams with large messages take turns, one stream per event loop iteration."""
+        self.unanswered = 0
+        """Number of unanswered calls on all streams."""
 
     async def serve(
         self,
@@ -116,11 +123,11 @@ class PipelineStream:
     def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
         self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
         self._begin, self._slicing, self._traffic = shared.begin, shared.slicing, shared.traffic
-        self._context = context
+        self._context, self._shared = context, shared
         self._unanswered = Unanswered(shared.calls.buffers, send, self._held_bytes)
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
-        self._open_bytes = 0
+        self._open_bytes = self._counted = 0
         self._followed: dict[int, Waiter] = {}
         """Pending lock requests by call ID. Unlike other calls, they can get several replies."""
         self.finished: deque[_Call] = deque()
@@ -156,11 +163,12 @@ class PipelineStream:
             while self._has_work(reader):
                 if self.finished or self._refused:
                     response = self._replies()
+                    is_unfinished = bool(self.finished) or not response.replies
                     if response.replies:
                         await self._write(response)
-                    else:
-                        await asyncio.sleep(0)
                     del response
+                    if is_unfinished:
+                        await asyncio.sleep(0)
                     continue
                 if reader.done() and not reader.cancelled():
                     reader.result()  # re-raise at once if the reader task has crashed
@@ -175,6 +183,8 @@ class PipelineStream:
                 self._stall_timer.cancel()
             self.finished.clear()
             self._refused.clear()
+            self._open.clear()
+            self._allowance()
             for waiter in self._followed.values():
                 waiter.close()
 
@@ -190,6 +200,23 @@ class PipelineStream:
     def _held_bytes(self) -> int:
         return self._open_bytes + CALL_BYTES * len(self._open)
 
+    def _allowance(self) -> float:
+        """Update the count of all streams, and return how many open calls this stream may have."""
+        shared, count = self._shared, len(self._open)
+        shared.unanswered += count - self._counted
+        self._counted = count
+        return inf if shared.unanswered < self._limits.all_calls() else MODEST_CALLS
+
+    async def _pause(self) -> None:
+        """Let other work run in the middle of a message, and wait while the node is crowded."""
+        if len(self._open) < self._allowance():
+            async with self._slicing:
+                await asyncio.sleep(0)
+        while len(self._open) >= self._allowance():
+            self._unanswered.update()
+            self._room.clear()
+            await self._room.wait()
+
     def stop(self, reason: CallError) -> None:
         """Stop reading requests. Answer the started calls, then fail the stream with `reason`."""
         self._end = self._end or reason
@@ -204,6 +231,7 @@ class PipelineStream:
                     raise message.error()
                 await self._begin_all(message)
                 del message  # an idle stream must not keep its last message
+                self._allowance()
                 self._unanswered.update()
                 while (
                     len(self._open) + len(self._refused) >= limits.pipeline_calls
@@ -223,6 +251,7 @@ class PipelineStream:
             require(not_within("calls", count, limits.pipeline_batch))
         size = message.ByteSize() // count
         now = begun_at = clock()
+        allowance, slice_s = self._allowance(), limits.pipeline_slice_ms / 1000
         reads: _Reads = {}
         try:
             for given in message.calls:
@@ -235,12 +264,12 @@ class PipelineStream:
                     refused.append(call_id)
                     piped[kind].ends[overload.reason.value] += 1
                     continue
-                if (clock() - begun_at) * 1000 >= limits.pipeline_slice_ms:
+                if clock() - begun_at >= slice_s or len(self._open) >= allowance:
                     self._begin_reads(reads)
                     reads.clear()
-                    async with self._slicing:
-                        await asyncio.sleep(0)
+                    await self._pause()
                     begun_at, overload = clock(), self._gateway.overload
+                    allowance = self._allowance()
                 self._open.add(call_id)
                 self._open_bytes += size
                 call = _Call(call_id, size, self, now)
@@ -286,6 +315,7 @@ class PipelineStream:
     def _replies(self) -> kv_pb2.PipelineResponse:
         response = kv_pb2.PipelineResponse()
         left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
+        slice_s = self._limits.pipeline_slice_ms / 1000
         while self.finished and left > 0:
             call = self.finished.popleft()
             if call.waiter is not None and not call.waiter.has_news:
@@ -304,15 +334,18 @@ class PipelineStream:
             self._count(call, reply, end, now)
             if call.partial is not None:
                 response.replies.append(call.partial)
-            left -= reply.ByteSize()
+            left -= (size := reply.ByteSize())
             if call.waiter is not None and not reply.more:
                 del self._followed[call.call_id]
                 call.waiter.close()
             self._open.discard(call.call_id)
             self._open_bytes -= call.size
             call.size = 0
+            if size > LARGE_REPLY_BYTES and self._gateway.now() - now >= slice_s:
+                break
         if self._refused and left > 0:
             self._write_refused(response, left)
+        self._allowance()
         self._room.set()
         return response
 

@@ -21,6 +21,10 @@ BACKLOG: Final = 4_096
 """Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
 BATCH: Final = 32
 """Maximum number of connections that are accepted, or retired, in one loop iteration."""
+UNSENT_BYTES: Final = 256 << 10
+"""Maximum amount of unsent data in a socket. Without this limit, the kernel would buffer megabytes
+for each client that is not reading, outside the node's memory budget.
+"""
 REVIEW_S: Final = 5.0
 """Interval between checks of the certificates of connected clients."""
 LOG_S: Final = 60.0
@@ -144,6 +148,7 @@ class ClientListener:
             return
         sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
         sock.closed = self._forget
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         self._sockets.add(sock)
         task = asyncio.create_task(self._attach(sock))
         self._attaching.add(task)

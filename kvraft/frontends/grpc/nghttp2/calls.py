@@ -52,7 +52,7 @@ class Router:
         self.loop = asyncio.get_running_loop()
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
-        """Number of HTTP/2 streams on all connections. The connections keep the count."""
+        """Number of admitted streams on all connections. The connections keep the count."""
         self._stream_limit = services.limits.all_calls()
         limits = services.limits
         self._crowded_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
@@ -253,8 +253,7 @@ class _TaskCall(_Call):
         self._stream.write(self._method.encode(response))
         await self._stream.drain()
         self._messages += 1
-        is_due = self._messages % YIELD_MESSAGES == 0 or self._router.scheduler.is_handler_overdue()
-        if is_due or self._stream.has_ended:
+        if self._messages % YIELD_MESSAGES == 0 or self._stream.has_ended:
             await asyncio.sleep(0)  # also delivers the cancellation if the stream has ended
 
     def _enqueue(self, data: bytes | None) -> None:

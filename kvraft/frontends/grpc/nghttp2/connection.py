@@ -28,7 +28,9 @@ FEW_STREAMS: Final = 4
 connections, the messages of one event loop iteration share a write.
 """
 MODEST_STREAMS: Final = 8
-"""A connection with up to this many streams may use the calls that the node keeps in reserve."""
+"""A connection with up to this many streams may use the calls that the node keeps in reserve, and
+its responses do not wait behind those of busier connections.
+"""
 CLOSE_S: Final = 5e-5
 """Estimate of the time to stop a call of a closed connection, including the end of its task."""
 ROUND_TRIP_S: Final = 0.25
@@ -65,6 +67,8 @@ class Connection(asyncio.BufferedProtocol):
         self._unsent = self._unsent_replies = 0
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
+        self._refused: set[Stream] = set()
+        """The streams that must not count as open, because they would fill the node's reserve."""
         self._backlog = b""
         """Input that waits for its turn. Reading is paused meanwhile."""
         self._traffic = 0
@@ -74,7 +78,7 @@ class Connection(asyncio.BufferedProtocol):
         self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
         self._last_stream_id = 0
         self._is_charged = False
-        self._is_flush_due = self._is_lingering = self._is_full = self._is_behind = False
+        self._is_flush_due = self._is_lingering = self._is_full = False
         self._is_established = self._is_leaving = self._is_refusing = self._is_closed = False
 
     # -- asyncio callbacks
@@ -147,6 +151,8 @@ class Connection(asyncio.BufferedProtocol):
         began = monotonic()
         self._traffic += len(data)
         self.engine.receive(data, self)
+        if self._refused:
+            self._send()
         is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
         if not is_quiet and not self._is_flush_due and self.engine.has_output():
             self.flush_soon()
@@ -158,10 +164,11 @@ class Connection(asyncio.BufferedProtocol):
             return
         self._streams[stream_id] = stream = Stream(self, stream_id)
         self._last_stream_id = stream_id
-        self._router.open_streams += 1
         if len(self._streams) > MODEST_STREAMS and self._router.is_crowded():
-            stream.end(TOO_MANY_CALLS)  # at once, or the refused calls would fill the reserve
+            self._refused.add(stream)
+            stream.end(TOO_MANY_CALLS)
         else:
+            self._router.open_streams += 1
             self._router.route(stream, headers, self._caller, self._heard_at)
 
     def on_data(self, stream_id: int, data: bytes) -> None:
@@ -176,7 +183,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def on_stream_closed(self, stream_id: int) -> None:
         if (stream := self._streams.pop(stream_id, None)) is not None:
-            self._router.open_streams -= 1
+            if stream in self._refused:
+                self._refused.remove(stream)
+            else:
+                self._router.open_streams -= 1
             self._ready.pop(stream, None)
             if self._postponed:
                 self._postponed_bytes -= self._postponed.pop(stream, 0)
@@ -216,7 +226,7 @@ class Connection(asyncio.BufferedProtocol):
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._scheduler.flush_soon(self, is_heavy=self._is_behind)
+            self._scheduler.flush_soon(self, is_heavy=len(self._streams) > MODEST_STREAMS)
 
     def send_promptly(self) -> None:
         if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
@@ -230,7 +240,6 @@ class Connection(asyncio.BufferedProtocol):
 
     def flush(self, until: float) -> None:
         ready, postponed, budget = self._ready, self._postponed, self.budget
-        self._is_behind = False
         while (ready or postponed) and not self._is_closed:
             has_room = self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full
             if postponed and has_room:
@@ -250,7 +259,6 @@ class Connection(asyncio.BufferedProtocol):
                 ready[stream] = None
                 break
             if (ready or postponed) and (monotonic() >= until or budget.used > budget.limit):
-                self._is_behind = True
                 break
         self._is_flush_due = False
         self._send()
@@ -322,20 +330,25 @@ class Connection(asyncio.BufferedProtocol):
         """Reset a stream. The engine frees the stream's data only when the reset is sent."""
         if self._is_full:
             self.abort()
-        else:
+        elif not self._is_closed:
             self.engine.reset(stream.id, CANCEL)
+            self.engine.send(self._transport.write, self)
+            self._charge()
             self.flush_soon()
 
     def _enforce_budget(self) -> None:
-        budget = self.budget
-        if (self._is_full or self._postponed or self._is_charged) and not self._is_closed:
+        if self._is_full or self._postponed or self._is_charged:
+            self._charge()
+        if self.budget.used > self.budget.limit:
+            self.budget.enforce()
+
+    def _charge(self) -> None:
+        if not self._is_closed:
             # While the socket is full, even the streams that have ended cannot be closed.
             waiting = self._streams if self._is_full else self._postponed
             size = self._transport.get_write_buffer_size() + self._postponed_bytes
-            budget.resize(self, size + STREAM_BYTES * len(waiting))
+            self.budget.resize(self, size + STREAM_BYTES * len(waiting))
             self._is_charged = bool(waiting or size)
-        if budget.used > budget.limit:
-            budget.enforce()
 
     # -- Keepalive and closing
 
@@ -420,7 +433,7 @@ class Connection(asyncio.BufferedProtocol):
         self.written.clear()
         for stream_id in tuple(self._streams):
             if not scheduler.has_time():
-                scheduler.read_soon(self, is_heavy=True)
+                scheduler.read_soon(self, is_heavy=False)
                 return
             scheduler.spent_s += CLOSE_S
             self.on_stream_closed(stream_id)

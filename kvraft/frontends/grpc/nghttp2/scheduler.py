@@ -44,7 +44,9 @@ class Scheduler:
         self._slice_s = slice_s
         self.spent_s = 0.0
         """Time spent on input in the current slice. Connections add to it."""
-        self._handlers_s = self._step_began = 0.0
+        self._handlers_s = 0.0
+        self._debt_s = 0.0
+        """Time by which input has overrun its earlier slices. Heavy input waits to repay it."""
         self._reading: tuple[deque[Work], deque[Work]] = deque(), deque()
         self._flushing: tuple[deque[Work], deque[Work]] = deque(), deque()
         self._waiting: tuple[OrderedDict[asyncio.Event, None], ...] = OrderedDict(), OrderedDict()
@@ -97,17 +99,17 @@ class Scheduler:
 
         One event can wake thousands of handlers: a read barrier, a write, or a disconnect.
         """
-        took_s = 0.0
+        recent_s = 0.0
         error: BaseException | None = None
         try:
             while True:
                 try:
                     if self._handlers_s >= self._slice_s or any(self._waiting):
-                        yield from self._turn(is_heavy=took_s >= HEAVY_STEP_S).__await__()
+                        yield from self._turn(is_heavy=recent_s >= HEAVY_STEP_S).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
-                self._step_began = began = monotonic()
+                began = monotonic()
                 try:
                     awaited = handler.send(None) if error is None else handler.throw(error)
                 except StopIteration as end:
@@ -116,16 +118,13 @@ class Scheduler:
                 finally:
                     error, took_s = None, monotonic() - began
                     self._handlers_s += took_s
+                    recent_s = max(took_s, recent_s * 3 / 4)  # one cheap step is not enough
                 try:
                     yield awaited
                 except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - passed on
                     error = thrown
         finally:
             handler.close()
-
-    def is_handler_overdue(self) -> bool:
-        """Return whether the running handler has used a whole slice without waiting."""
-        return monotonic() - self._step_began >= self._slice_s
 
     async def _turn(self, *, is_heavy: bool) -> None:
         waiting, woken = self._waiting[is_heavy], asyncio.Event()
@@ -148,6 +147,7 @@ class Scheduler:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
+        self._debt_s = max(0.0, self._debt_s + self.spent_s - self._slice_s)
         self.spent_s = self._handlers_s = 0.0
         try:
             if any(self._waiting):
@@ -168,8 +168,8 @@ class Scheduler:
 
     def _read(self) -> None:
         light, heavy = self._reading
-        if len(self._waiting[False]) > WAKES:  # more input would only start more handlers
-            heavy = deque()
+        if self._debt_s >= self._slice_s or len(self._waiting[False]) > WAKES:
+            heavy = deque()  # the handlers are still busy with the earlier input
         while (light or heavy) and self.spent_s < self._slice_s:
             is_late = self.spent_s >= self._slice_s / 2
             (heavy if heavy and (is_late or not light) else light).popleft().read_backlog()
@@ -182,7 +182,7 @@ class Scheduler:
             light.popleft().flush(end)
             if light and monotonic() >= end:
                 break
-        for _ in range(len(heavy)):
-            heavy.popleft().flush(until)
+        for _ in range(count := len(heavy)):
+            heavy.popleft().flush(min(until, monotonic() + self._slice_s / count))
             if monotonic() >= until:
                 break
