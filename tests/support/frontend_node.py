@@ -80,6 +80,7 @@ class FrontendNode(logging.Handler):
             "unary calls": self.services.unary_calls.count,
             "streaming calls": self.services._streams.count,
             "pipelines": len(self.services.pipelines.open),
+            "pipelined calls": self.services.pipelines.unanswered,
             "watches": len(self.node.watches),
             "bytes": self.budget.used,
             "holders": len(self.budget._holders),

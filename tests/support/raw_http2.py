@@ -153,6 +153,7 @@ class RawClient:
 
     def __init__(self, reader, writer):
         self._reader, self._writer = reader, writer
+        reader.set_exception = lambda _: reader.feed_eof()  # keep the frames before an error
         self._decoder = HeaderDecoder()
         self.replies = defaultdict(Reply)
         self.goaways = []

@@ -142,6 +142,16 @@ async def test_an_unread_response_is_evicted_with_a_reset():
         await client.round_trip()
 
 
+async def test_an_evicted_response_is_freed_before_its_connection_has_its_turn():
+    async with serving() as served:
+        served.put(b"k")
+        (await served.connect(h2.opening(0))).send(h2.call(1, "KVService/Get", GET))
+        await eventually(lambda: served.budget.used)
+        served.budget.limit = 0
+        served.budget.enforce()
+        assert [each.engine.unsent() for each in served.connections] == [0]
+
+
 async def test_a_connection_that_is_not_read_is_closed_and_freed_at_once(tls):
     async with serving(tls, buffer_bytes=BUDGET) as served:
         served.put(b"k")
@@ -277,3 +287,23 @@ async def test_an_http_body_evicts_a_stalled_grpc_request():
         await eventually(lambda: served.node.submitted)
         await asyncio.sleep(0)
         assert served.budget.used == 0
+
+
+# -- Pipelines
+
+
+async def test_pipelines_wait_while_they_have_too_many_unanswered_calls_together():
+    async with serving(calls=250) as served:
+        served.node.hold = True
+        client, streams = await served.connect(), (1, 3, 5)
+        for stream in streams:
+            client.send(pipeline(stream, {"get": GET}, 500), h2.data(stream, b"", end=True))
+        await served.node.until_held(3)
+        assert len(served.node.barriers) == 500 + 2 * 32
+        served.node.hold = False
+        served.node.release()
+        for stream in streams:
+            messages = map(
+                kv_pb2.PipelineResponse.FromString, (await client.reply(stream)).messages
+            )
+            assert [reply.id for each in messages for reply in each.replies] == list(range(500))

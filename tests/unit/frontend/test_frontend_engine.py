@@ -40,7 +40,7 @@ async def test_the_data_of_ended_streams_is_returned_to_the_connection(monkeypat
     async with serving() as served:
         client = await served.connect()
         for stream in range(1, 101, 2):  # three times the window
-            body = h2.data(stream, h2.message(bytes(4_000)) * 2)
+            body = h2.data(stream, h2.message(bytes(4_000))) * 2  # the second frame is held
             client.send(h2.headers(stream, method), body, h2.reset(stream))
             await client.round_trip()
         assert (client.goaways, client.replies[0].granted > 300_000) == ([], True)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 import raw_http2 as h2
-from frontend_node import MEGABYTE, eventually, serving
+from frontend_node import eventually, serving
 
 from kvraft.api.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2 import connection, frontend
@@ -119,21 +119,23 @@ async def test_a_stop_finishes_the_calls_that_were_sent_before_the_client_knew(t
         assert (client.replies[1].status, client.replies[3].status) == (0, None)
 
 
-@pytest.mark.parametrize("count", [1, 12], ids=["in the kernel", "in the node"])
+@pytest.mark.parametrize("count", [3, 4, 20])
 async def test_a_stop_delivers_the_unread_responses(monkeypatch, tls, count):
+    """Depending on their size, the last responses wait in the kernel or in the node."""
     monkeypatch.setattr(connection, "ROUND_TRIP_S", 0.01)
     async with serving(tls) as served:
-        served.put(b"k")
+        served.put(b"k", bytes(150_000))
         client, streams = await served.connect(), range(1, 2 * count, 2)
         await client.round_trip()
         client.send(gets(streams))
         await eventually(lambda: len(served.node.barriers) == count)
         stopping = asyncio.create_task(served.server.stop(30))
         await asyncio.wait([stopping], timeout=0.1)
+        client.answers_pings = False
+        client.send(h2.window(0, 1))  # a closed socket would answer with a reset
         for stream in streams:
-            client.send(h2.window(0, 1))  # a closed socket would answer with a reset
             reply = await client.reply(stream)
-            assert (reply.status, len(reply.body) > MEGABYTE) == (0, True)
+            assert (reply.status, len(reply.body) > 150_000) == (0, True)
         await client.closed()
         await stopping
 
