@@ -78,6 +78,7 @@ class Pipelines(OpenStreams):
         """Makes streams with large messages take turns, one stream per event loop iteration."""
         self.unanswered = 0
         """Number of unanswered calls on all streams."""
+        self.unanswered_limit = calls.limits.all_calls()
 
     async def serve(
         self,
@@ -205,7 +206,7 @@ class PipelineStream:
         shared, count = self._shared, len(self._open)
         shared.unanswered += count - self._counted
         self._counted = count
-        return inf if shared.unanswered < self._limits.all_calls() else MODEST_CALLS
+        return inf if shared.unanswered < shared.unanswered_limit else MODEST_CALLS
 
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is crowded."""

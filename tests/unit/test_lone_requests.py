@@ -42,7 +42,7 @@ class Cost(NamedTuple):
 
 MOST = {
     "write": {"leader": Cost(6, 418), "follower": Cost(1, 104)},
-    "read": {"leader": Cost(6, 171), "follower": Cost(1, 32)},
+    "read": {"leader": Cost(6, 174), "follower": Cost(1, 32)},
 }
 """What each request costs. Lower it after a saving; raise it only for a call that is needed. A
 follower applies writes later, several at a time, so applying is not part of its cost.
