@@ -105,7 +105,10 @@ class Unanswered:
     def update(self) -> None:
         """Account for the requests that the stream has accepted while it waits to send."""
         if self._writer is not None:
-            self._budget.record(self, self._size())
+            budget, was_within = self._budget, self._budget.used <= self._budget.limit
+            budget.record(self, self._size())
+            if was_within and budget.used > budget.limit:  # no frontend may be active to notice it
+                asyncio.get_running_loop().call_soon(budget.enforce)
 
     def evict(self) -> None:
         writer, self._writer, self._is_evicted = self._writer, None, True

@@ -156,6 +156,10 @@ class Gateway:
         return self._node.machine.revision
 
     @property
+    def is_leader(self) -> bool:
+        return self._node.leader == self._node.name
+
+    @property
     def apply_limits(self) -> ApplyLimits:
         """The limits that are stored in the state machine, and so are equal on all nodes."""
         return self._node.machine.limits

@@ -113,7 +113,7 @@ class ServiceLimits:
     buffer_bytes: int = 256 << 20
     """Memory budget for unfinished requests and unread responses, across all connections. Above the
     budget, a node ends the calls that have stalled longest. A node with little memory lowers this
-    limit. grpcio's server has no such budget.
+    limit. With grpcio's server, the budget does not cover the buffers of gRPC itself.
     """
     header_bytes: int = 32 << 10
     """Maximum size of a gRPC call's metadata. A node closes a connection that exceeds the limit."""

@@ -46,6 +46,7 @@ from kvraft.api.traffic import (
     log_index,
 )
 from kvraft.core.commands import Outcome, Reason
+from kvraft.core.results import encode_result
 from kvraft.core.validation import not_within
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
@@ -111,6 +112,8 @@ class _Call:
         if not stream.finished:  # the stream only needs to be woken for the first finished call
             stream.news.set()
         stream.finished.append(self)
+        if stream.writer is not None and isinstance(outcome, Answer):
+            stream.hold_result(self, outcome)
 
 
 def _finish(group: list[_Call], outcome: GetState | CallError) -> None:
@@ -144,7 +147,7 @@ class PipelineStream:
         self._reader: asyncio.Task[None] | None = None
         self._end: CallError | None = None
         self._loop = asyncio.get_running_loop()
-        self._writer: asyncio.Task[Any] | None = None
+        self.writer: asyncio.Task[Any] | None = None
         """The task that is blocked sending a reply, or None."""
         self._waits_since = 0.0
         self._stall_timer: asyncio.TimerHandle | None = None
@@ -200,6 +203,13 @@ class PipelineStream:
 
     def _held_bytes(self) -> int:
         return self._open_bytes + CALL_BYTES * len(self._open)
+
+    def hold_result(self, call: _Call, answer: Answer) -> None:
+        """Count a result that waits for the client. Only the leader shares it with the store."""
+        if not self._gateway.is_leader:
+            call.size += (size := len(encode_result(answer.result)))
+            self._open_bytes += size
+            self._unanswered.update()
 
     def _allowance(self) -> float:
         """Update the count of all streams, and return how many open calls this stream may have."""
@@ -402,7 +412,7 @@ class PipelineStream:
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
         stall_ms = self._limits.pipeline_stall_ms
-        self._writer = writer = asyncio.current_task()
+        self.writer = writer = asyncio.current_task()
         self._waits_since = self._loop.time()
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
@@ -414,11 +424,11 @@ class PipelineStream:
             text = f"closing the stream: the client has not read any reply for {stall_ms} ms"
             raise CallError(Reason.OVERLOAD, Outcome.UNKNOWN, text, limit=stall_ms) from None
         finally:
-            self._writer = None
+            self.writer = None
 
     def _check_stall(self) -> None:
         self._stall_timer = None
-        if self._writer is None:
+        if self.writer is None:
             return
         stall_s = self._limits.pipeline_stall_ms / 1000
         left = self._waits_since + stall_s - self._loop.time()
@@ -426,4 +436,4 @@ class PipelineStream:
             self._stall_timer = self._loop.call_later(left, self._check_stall)
         else:
             self._is_stalled = True
-            self._writer.cancel()
+            self.writer.cancel()

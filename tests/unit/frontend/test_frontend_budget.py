@@ -9,6 +9,7 @@ import pytest
 import raw_http2 as h2
 from frontend_node import MEGABYTE, eventually, serving
 
+from kvraft.core.commands import Put
 from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import AsyncClient
@@ -307,3 +308,20 @@ async def test_pipelines_wait_while_they_have_too_many_unanswered_calls_together
                 kv_pb2.PipelineResponse.FromString, (await client.reply(stream)).messages
             )
             assert [reply.id for each in messages for reply in each.replies] == list(range(500))
+
+
+@pytest.mark.parametrize(("leader", "evictions"), [("n1", False), ("n2", True)])
+async def test_the_results_that_a_follower_holds_for_a_pipeline_are_charged(leader, evictions):
+    put = kv_pb2.PutRequest(key=b"k", return_previous=True)
+    async with serving(buffer_bytes=BUDGET) as served:
+        served.node.leader = leader
+        served.put(b"k")
+        result = served.node.apply(Put(b"k", bytes(MEGABYTE), return_previous=True))
+        client = await served.connect(h2.opening(0))
+        client.send(h2.headers(1, "KVService/Pipeline"))
+        for number in range(6):
+            served.node.script.append(result)
+            batch = kv_pb2.PipelineRequest(calls=[kv_pb2.PipelineCall(id=number, put=put)])
+            client.send(h2.data(1, h2.message(batch)))
+            await settled(served, client)
+        assert (served.budget.evictions > 0) == evictions
