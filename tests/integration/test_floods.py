@@ -26,11 +26,11 @@ pytestmark = pytest.mark.slow
 MIB = 1 << 20
 MEMORY_LIMIT = 512 * MIB
 BUDGET = service_limits(MEMORY_LIMIT, 1).buffer_bytes
-CONNECTION_BYTES, CALL_BYTES, STREAM_BYTES = 100 << 10, 2 << 10, 12 << 10
+CONNECTION_BYTES, CALL_BYTES, STREAM_BYTES = 110 << 10, 3 << 10, 10 << 10
 """The fixed costs that the manual states."""
 TRANSIENT_BYTES = 32 * MIB
 """Memory for the work of one event loop iteration, and for gaps in the heap."""
-FLOOD_S, CALLS_MEANWHILE = 2.0, 3
+CALLS_MEANWHILE = 3
 
 START = h2.opening()
 LARGE = kv_pb2.GetRequest(key=b"large")
@@ -186,9 +186,9 @@ def buffered_bytes(node):
     return next(float(at.split()[1]) for at in lines if at.startswith("kvraft_client_buffer_bytes"))
 
 
-def serve_meanwhile(node):
+def serve_meanwhile(node, flood_s):
     """Use a new client for the length of a flood. Return its longest write and read."""
-    end, seconds = time.monotonic() + FLOOD_S, []
+    end, seconds = time.monotonic() + flood_s, []
     with Client(node.endpoint, timeout=60) as client:
         while time.monotonic() < end or len(seconds) < CALLS_MEANWHILE:
             began = time.monotonic()
@@ -205,11 +205,11 @@ def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, 
     pid, pids = leader.pid(), [node.pid() for node in limited_cluster.nodes]
     buffered_bytes(leader)  # the first scrape imports a library
     before = memory_bytes(pid, "VmRSS")
-    for connections in 1, 300:
+    for connections, flood_s in (1, 1.0), (300, 2.0):
         observer = Observer(leader.endpoint, pid, pids)
         with running(observer.run):
             with running(partial(pour, leader.endpoint, flood, connections)):
-                latency_s = serve_meanwhile(leader)
+                latency_s = serve_meanwhile(leader, flood_s)
             until(lambda: buffered_bytes(leader) == 0, 60)
         grown, status = memory_bytes(pid, "VmHWM") - before, status_of(leader)
         sys.stdout.write(

@@ -9,14 +9,17 @@ import gc
 import os
 import sys
 import time
+from array import array
 from collections import Counter
 from itertools import count
 
 import pytest
 from frontend_fuzzer import Fuzzer
-from frontend_node import serving
+from frontend_node import eventually, serving
 from raw_http2 import call
 
+from kvraft.frontends.grpc.nghttp2.connection import Connection
+from kvraft.frontends.grpc.nghttp2.scheduler import LINGER_S
 from kvraft.node.memory import resident_bytes, return_gaps
 from kvraft.v1 import kv_pb2
 
@@ -27,6 +30,8 @@ ROUNDS = 25
 """Number of rounds between two samples of the memory. The regular test runs only this many."""
 LIMITS = {"buffer_bytes": 1 << 20, "calls": 100, "streams": 20, "frontend_slice_ms": 2.0}
 """Small limits, so that evictions, refusals and postponed work are common."""
+clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache
+"""Empties Python's attribute cache, whose slow filling would look like a leak."""
 
 
 async def play_rounds(seeds, counts):
@@ -47,37 +52,49 @@ async def play_rounds(seeds, counts):
                 error.add_note(f"the seeds of this round start at KVRAFT_FUZZ_SEED={played[0]}")
                 raise
         await served.disconnect_all()
+        await asyncio.sleep(LINGER_S)
+        await eventually(lambda: not has_connections(served), limit_s=2)
         assert len(asyncio.all_tasks() - tasks) <= 3, "only periodic tasks may remain"
         counts += fuzzer.counts
         counts["evictions"] += served.budget.evictions
         counts["unary calls"] += sum(sum(m.ends.values()) for m in served.services.traffic.methods)
 
 
-def memory():
-    """Return the resident memory in MiB, and the number of Python's allocations."""
+def has_connections(served):
+    """Return whether anything still refers to a closed connection, or to one of its streams."""
     gc.collect()
-    return_gaps()
-    return resident_bytes() / (1 << 20), sys.getallocatedblocks()
+    return any(type(o) is Connection and o._router is served.router for o in gc.get_objects())
+
+
+def growth(samples):
+    """Compare the last third of the samples with the second. The first is the warm-up."""
+    third = len(samples) // 3
+    return min(samples[-third:]) - min(samples[third:-third])
 
 
 @pytest.mark.timeout(SECONDS + 300)
 def test_mutated_conversations_leave_nothing_behind(caplog):
     caplog.set_level("ERROR")  # pytest keeps every record
-    seeds, counts, samples = count(FIRST_SEED), Counter(), []
+    seeds, counts = count(FIRST_SEED), Counter()
+    sizes, blocks = array("d"), array("q")  # lists would add allocations
     began = shown = time.monotonic()
-    while not samples or time.monotonic() < began + SECONDS:
+    while not sizes or time.monotonic() < began + SECONDS:
         asyncio.run(play_rounds(seeds, counts))
-        samples.append(memory())
+        gc.collect()
+        clear_caches()
+        return_gaps()
+        sizes.append(resident_bytes() / (1 << 20))
+        blocks.append(sys.getallocatedblocks())
         if time.monotonic() >= shown + SECONDS / 20:
             shown = time.monotonic()
-            size, blocks = samples[-1]
-            sys.stdout.write(f"{shown - began:6.0f} s: {size:.1f} MiB, {blocks} allocations\n")
+            sys.stdout.write(
+                f"{shown - began:6.0f} s: {sizes[-1]:.1f} MiB, {blocks[-1]} allocations\n"
+            )
             sys.stdout.flush()
     totals = ", ".join(f"{number} {name}" for name, number in counts.items())
     sys.stdout.write(f"seeds from {FIRST_SEED}: {totals}\n")
 
     assert min(counts["evictions"], counts["unary calls"], counts["mutations"]) > 0
-    if warm := samples[len(samples) // 3 :] if len(samples) >= 12 else ():
-        first, last = warm[: len(warm) // 2], warm[len(warm) // 2 :]
-        assert min(size for size, _ in last) < min(size for size, _ in first) + 8
-        assert min(blocks for _, blocks in last) < min(blocks for _, blocks in first) + 2_000
+    if len(sizes) >= 12:
+        assert growth(sizes) < 8
+        assert growth(blocks) < 2_000

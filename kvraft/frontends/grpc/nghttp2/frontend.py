@@ -51,10 +51,13 @@ class Nghttp2Frontend:
         pause_s = min(CHECK_S, self._limits.keepalive_ms / 4_000)
         while True:
             await asyncio.sleep(pause_s)
-            began = monotonic()
-            for connection in tuple(self._connections):
-                if connection in self._connections:
-                    connection.check(self._router.loop.time())
-                if (monotonic() - began) * 1000 >= self._limits.frontend_slice_ms:
-                    await asyncio.sleep(0)
-                    began = monotonic()
+            await self._check_once()
+
+    async def _check_once(self) -> None:
+        began = monotonic()
+        for connection in tuple(self._connections):
+            if connection in self._connections:
+                connection.check(self._router.loop.time())
+            if (monotonic() - began) * 1000 >= self._limits.frontend_slice_ms:
+                await asyncio.sleep(0)
+                began = monotonic()
