@@ -10,10 +10,12 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kvraft.v1 import lease_pb2, lock_pb2
 from kvraft_client.config import ClientConfig
+from kvraft_client.forks import reset_in_child
 from kvraft_client.policy.progress import (
     ATTACH_S,
     RENEWALS_PER_TTL,
@@ -92,9 +94,85 @@ class Grant(Protocol):
     confirmed_at: float | None
 
 
+def _start(run: Callable[[], None]) -> bool:
+    """Run a function on a new thread. Return False if the process cannot start more threads."""
+    try:
+        threading.Thread(target=run, name="kvraft late loop", daemon=True).start()
+    except RuntimeError as error:
+        _LOG.debug(
+            "could not start the thread that renews leases while the event loop is blocked: %s",
+            error,
+        )
+        return False
+    return True
+
+
+class _LoopMonitor:
+    """The thread that checks one event loop for all of its clients.
+
+    A loop with hundreds of clients may only be late because it is busy, for example during an
+    outage. If all clients then opened new connections at once, they would keep it from catching up.
+    The monitor therefore starts their renewals one after the other, and only until the loop runs.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.news = threading.Event()
+        """Wakes the thread when a client needs more frequent checks, or is closed."""
+        self._lock = threading.RLock()
+        self._clients: set[LoopWatchdog] = set()
+
+    def add(self, client: "LoopWatchdog") -> bool:
+        """Start checking the loop for a client. Return False if no thread can be started."""
+        with self._lock:
+            if _monitors.get(self.loop) is not self:  # The monitor is new, or has just exited.
+                if not _start(self._watch):
+                    return False
+                _monitors[self.loop] = self
+            self._clients.add(client)
+            return True
+
+    def remove(self, client: "LoopWatchdog") -> None:
+        """Stop checking the loop for a client."""
+        with self._lock:
+            self._clients.discard(client)
+
+    def _watch(self) -> None:
+        while True:
+            self.news.clear()
+            with self._lock:
+                clients = list(self._clients)
+                if not clients:
+                    del _monitors[self.loop]
+                    return
+            pauses = {each: pause_s for each in clients if (pause_s := each.poll_s())}
+            if pauses:
+                self._check(pauses)
+
+    def _check(self, pauses: dict["LoopWatchdog", float]) -> None:
+        """Wait for one interval. If the loop has not run meanwhile, renew until it does."""
+        pause_s, turned = min(pauses.values()), threading.Event()
+        try:
+            self.loop.call_soon_threadsafe(turned.set)
+        except RuntimeError:  # The event loop has just been closed.
+            return
+        if self.news.wait(pause_s) or turned.is_set():
+            return
+        for each in sorted(pauses, key=pauses.__getitem__):
+            has_sent = threading.Event()
+            if not turned.is_set() and _start(partial(each.cover, turned, pause_s, has_sent)):
+                has_sent.wait(pause_s / 2)
+        while not turned.wait(pause_s) and any(each.poll_s() for each in pauses):
+            pass
+
+
+_monitors: dict[asyncio.AbstractEventLoop, _LoopMonitor] = {}
+"""The monitors whose threads are running."""
+reset_in_child(_monitors.clear)
+
+
 class LoopWatchdog:
-    """A watchdog thread that keeps a client's leases and locks alive while its event loop is
-    blocked.
+    """Keeps a client's leases and locks alive from a thread while its event loop is blocked.
 
     Lock requests that are still waiting are not kept alive. A blocked coroutine could not use the
     lock, so the lock should go to the next waiter.
@@ -113,17 +191,13 @@ class LoopWatchdog:
         the store's time limit for confirming a new lock.
         """
         self._loop: asyncio.AbstractEventLoop
-        self._is_watching = False
-        self._news = threading.Event()
-        """Wakes the watchdog thread when a lease with a shorter TTL is added, or when the client is
-        closed.
-        """
+        self._monitor: _LoopMonitor | None = None
 
     def keep(self, lease: HeldLease) -> None:
         """Renew a lease whenever the event loop is blocked, until the lease is lost or revoked."""
         self._look_after(self._leases, lease)
         if lease.ttl < self._shortest_s:
-            self._news.set()
+            self._wake()
 
     def confirm(self, grant: Grant) -> None:
         """Register a new lock that the client must still confirm to the store. If the event loop is
@@ -134,47 +208,34 @@ class LoopWatchdog:
         self._look_after(self._grants, grant)
 
     def close(self) -> None:
-        """Wake the watchdog thread, so that it exits after the client was closed."""
-        self._news.set()
+        """Wake the watchdog thread, so that it notices that the client was closed."""
+        self._wake()
+
+    def _wake(self) -> None:
+        if (monitor := self._monitor) is not None:
+            monitor.news.set()
 
     def _look_after(self, kept: set[Any], new: object) -> None:
         if not self._limit_s:
             return
         with self._caller.lock:
             kept.add(new)
-            if self._is_watching:
-                return
-            self._loop = asyncio.get_running_loop()
-            thread = threading.Thread(target=self._watch, name="kvraft late loop", daemon=True)
-            try:
-                thread.start()
-            # The process cannot start more threads. The client tries again when the next lease is
-            # granted.
-            except RuntimeError as error:
-                _LOG.debug(
-                    "could not start the thread that renews leases while the event loop is "
-                    "blocked: %s",
-                    error,
-                )
-            else:
-                self._is_watching = True
+            if self._monitor is None:  # Without a thread, the next lease tries again.
+                self._loop = asyncio.get_running_loop()
+                monitor = _monitors.get(self._loop) or _LoopMonitor(self._loop)
+                self._monitor = monitor if monitor.add(self) else None
+                self._shortest_s = ATTACH_S  # The monitor may not have polled this client yet.
 
-    def _watch(self) -> None:
-        while True:
-            self._news.clear()
-            with self._caller.lock:
-                pause_s = self._pause_s()
-                if not pause_s:
-                    self._is_watching = False
-                    return
-            turned, asked_at = threading.Event(), self._caller.now()
-            try:
-                self._loop.call_soon_threadsafe(turned.set)
-            except RuntimeError:  # The event loop has just been closed.
-                continue
-            # Do not wait for `turned` itself, which would wake this thread twice in each interval.
-            if not self._news.wait(pause_s) and not turned.is_set():
-                self._renew_while_blocked(turned, asked_at)
+    def poll_s(self) -> float:
+        """Return the seconds until the next check of the event loop. If the client needs no more
+        checks, leave the monitor and return 0.
+        """
+        with self._caller.lock:
+            pause_s = self._pause_s()
+            if not pause_s and self._monitor is not None:
+                self._monitor.remove(self)
+                self._monitor = None
+            return pause_s
 
     def _pause_s(self) -> float:
         """Return the seconds until the next check of the event loop, or 0 if the watchdog thread
@@ -191,10 +252,18 @@ class LoopWatchdog:
             self._shortest_s = min([ATTACH_S, *(each.ttl for each in self._leases)])
             return self._shortest_s * POLL_SHARE
 
-    def _renew_while_blocked(self, turned: threading.Event, blocked_at: float) -> None:
-        """Keep leases and locks alive until the event loop runs again, for at most `max_block`
-        seconds.
+    def cover(self, turned: threading.Event, blocked_s: float, has_sent: threading.Event) -> None:
+        """Keep leases and locks alive until the event loop sets `turned`, for at most `max_block`
+        seconds. The loop has been blocked for `blocked_s`. Set `has_sent` after the first renewal.
         """
+        try:
+            self._renew_while_blocked(turned, self._caller.now() - blocked_s, has_sent)
+        finally:
+            has_sent.set()
+
+    def _renew_while_blocked(
+        self, turned: threading.Event, blocked_at: float, has_sent: threading.Event
+    ) -> None:
         from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
 
         config = replace(self._caller.config, endpoints=self._caller.addresses)
@@ -207,14 +276,13 @@ class LoopWatchdog:
                     self._send(own, blocked_at)
                 except Exception as failed:  # noqa: BLE001 - the next attempt may succeed
                     _LOG.debug("the leases of a blocked event loop were not renewed: %s", failed)
+                has_sent.set()
                 if turned.wait(pause_s):
                     return
         _LOG.warning(
             "the event loop has been blocked for %g s: its leases and locks are no longer renewed",
             self._limit_s,
         )
-        while (pause_s := self._pause_s()) and not turned.wait(pause_s):
-            pass
 
     def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
         """Renew leases and confirm newly granted locks on behalf of the blocked event loop.

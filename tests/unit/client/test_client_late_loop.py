@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import threading
+from contextlib import AsyncExitStack
 
 import grpc
 import pytest
@@ -267,3 +268,21 @@ def test_a_limit_is_checked():
             AsyncClient("127.0.0.1:1", max_block=wrong)
     with pytest.raises(InvalidRequest, match="max_block needs asyncio"):
         Client("127.0.0.1:1", max_block=5)
+
+
+def test_the_clients_of_a_loop_share_one_thread_and_are_all_renewed(start):
+    node = start()
+
+    async def main():
+        before = set(helpers())
+        async with AsyncExitStack() as stack:
+            leases = set()
+            for _ in range(5):
+                kv = await stack.enter_async_context(AsyncClient(node.endpoint, timeout=30))
+                leases.add((await stack.enter_async_context(kv.lease(ttl=600))).id)
+            # A slow machine can make the loop late, which starts more threads for a moment.
+            await asyncio.to_thread(until, lambda: len(set(helpers()) - before) == 1)
+            node.calls.clear()
+            until(lambda: {each.lease_id for each in node.named("KeepAlive")} == leases)
+
+    asyncio.run(main())
