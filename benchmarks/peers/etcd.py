@@ -55,7 +55,9 @@ def etcd_servers(binary: str) -> Iterator[Servers]:
                 command += ["--listen-client-urls", client, "--advertise-client-urls", client]
                 command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
                 command += ["--initial-cluster", members, "--log-level", "error"]
-                processes.append(subprocess.Popen(command, stdout=log, stderr=log))
+                # Linux shares the processors between sessions, and each kvraft node has its own.
+                process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+                processes.append(process)
             endpoints = [f"{HOST}:{port}" for port in ports.values()]
             yield Servers(endpoints, [each.pid for each in processes])
     finally:

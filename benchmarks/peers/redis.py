@@ -61,7 +61,7 @@ def redis_server(binary: str) -> Iterator[Servers]:
     command += ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
     try:
         with (directory / "log").open("wb") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=log)
+            process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         try:
             yield Servers([f"{HOST}:{port}"], [process.pid])
         finally:
