@@ -11,8 +11,7 @@ from kvraft_client import AsyncClient, KvraftError
 pytestmark = pytest.mark.long
 
 CLIENTS = 250
-"""What one process can drive: a client that tries again takes a hundredth of a core. With 1,000,
-attempts time out before this process reads their answers. The simulator has the load of 1,000."""
+"""Number of clients in this process. `python -m benchmarks outage` runs four such processes."""
 AT_ONCE = 20
 """Clients that begin at the same time, before the outage."""
 TTL_S = 60.0
