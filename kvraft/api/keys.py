@@ -108,7 +108,8 @@ def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
 def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions:
     """Return the options of a read request; raise CallError if an option is invalid."""
     has = request.HasField
-    if not (request.consistency or request.min_revision or has("revision") or has("max_age_ms")):
+    is_default = request.consistency in (0, kv_pb2.CONSISTENCY_LINEARIZABLE)
+    if is_default and not (request.min_revision or has("revision") or has("max_age_ms")):
         return LINEARIZABLE  # fast path for the default options
     return ReadOptions(
         is_serializable(request.consistency),

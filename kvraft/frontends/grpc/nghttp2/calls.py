@@ -41,6 +41,7 @@ MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
 
 _CLUSTER_KEY: Final = CLUSTER_KEY.encode()
 _GRPC: Final = b"application/grpc"
+_USUAL: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
@@ -67,7 +68,8 @@ class Router:
     def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
         fields = dict(headers)
-        if (refusal := _unreadable(fields)) is not None:
+        is_usual = fields.items() >= _USUAL and b"grpc-encoding" not in fields
+        if not is_usual and (refusal := _unreadable(fields)) is not None:
             stream.end(refusal)
             return
         if (timeout := fields.get(b"grpc-timeout")) is not None:
@@ -161,11 +163,9 @@ class _DataCall(_Call):
             if (response := self._call.respond()) is None:
                 self._stream.retain(self._call.built_bytes() - self._stream.retained)
                 return False
-            self._stream.write(response.SerializeToString())
+            self._stream.reply(response.SerializeToString())
         except Exception as error:  # noqa: BLE001
             self._stream.end(self._status_of(error))
-        else:
-            self._stream.end()
         return True
 
     def read_bytes(self) -> int | None:

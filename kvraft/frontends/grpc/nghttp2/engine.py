@@ -6,10 +6,19 @@ closed when the node acts on it. Such actions are ignored, and `on_stream_closed
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import ngh2
-from ngh2 import ErrorCode, NGH2Error, Setting
+from ngh2 import (
+    DataReceived,
+    ErrorCode,
+    NGH2Error,
+    PingReceived,
+    RequestReceived,
+    Setting,
+    StreamClosed,
+    WindowUpdated,
+)
 
 from kvraft.api.limits import ServiceLimits
 
@@ -115,18 +124,22 @@ class Engine:
             return False
 
     def _report(self, events: Events) -> None:
+        event: Any  # comparing the exact types is faster than a `match` statement
         for event in self._session.events():
-            if type(event) is ngh2.DataReceived:
+            kind = type(event)
+            if kind is DataReceived:
                 events.on_data(event.stream_id, event.data)
                 if event.end_stream:
                     events.on_request_end(event.stream_id)
-            elif type(event) is ngh2.RequestReceived:
+            elif kind is RequestReceived:
                 events.on_request(event.stream_id, event.headers)
                 if event.end_stream:
                     events.on_request_end(event.stream_id)
-            elif type(event) is ngh2.StreamClosed:
+            elif kind is StreamClosed:
                 events.on_stream_closed(event.stream_id)
-            elif type(event) is not ngh2.WindowUpdated:
+            elif kind is PingReceived:
+                events.on_ping()
+            elif kind is not WindowUpdated:
                 _report_other(event, events)
 
     # -- Streams. The frequent operations avoid `suppress`, which costs more than they do.
@@ -135,6 +148,18 @@ class Engine:
         """Let the client send `size` more bytes. Closed streams need this call too."""
         try:  # noqa: SIM105
             self._session.acknowledge_received_data(size, stream_id)
+        except NGH2Error:
+            pass
+
+    def send_response(
+        self, stream_id: int, headers: Headers, data: bytes, trailers: Headers
+    ) -> None:
+        """Queue a complete response."""
+        session = self._session
+        try:
+            session.send_response(stream_id, headers)
+            session.send_data(stream_id, data)
+            session.send_trailers(stream_id, trailers)
         except NGH2Error:
             pass
 
@@ -209,8 +234,6 @@ class Engine:
 
 def _report_other(event: ngh2.Event, events: Events) -> None:
     match event:
-        case ngh2.PingReceived():
-            events.on_ping()
         case ngh2.PingAcknowledged():
             events.on_pong(event.opaque_data)
         case ngh2.SettingsReceived():

@@ -24,8 +24,9 @@ STREAM_BYTES: Final = 2 << 10
 
 _PREFIX: Final = Struct(">BI")
 """The compression flag and the length that precede each gRPC message."""
-_CONTENT: Final = (b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity")
-_OPENING: Final = ((b":status", b"200"), *_CONTENT)
+_CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
+_OPENING: Final = ((b":status", b"200"), _CONTENT_TYPE)
+_ACCEPTED_ENCODINGS: Final = (b"grpc-accept-encoding", b"identity")
 _OK: Final = ((b"grpc-status", b"0"),)
 _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
@@ -192,6 +193,18 @@ class Stream:
             self._largest = max(self._largest, size)
             self.update_unsent()
 
+    def reply(self, message: bytes) -> None:
+        """Send the only response, and end the call. Only `Call.respond` may call this method."""
+        link, size = self._link, len(message)
+        if size > min(QUEUED_BYTES, link.message_bytes) or not self.is_request_complete:
+            self.write(message)
+            self.end()
+            return
+        self.has_headers = True
+        link.engine.send_response(self.id, _OPENING, _PREFIX.pack(0, size) + message, _OK)
+        link.written.append(self)
+        self._stop_call()
+
     async def drain(self) -> None:
         """Send the queued messages, and wait while the client is not reading them."""
         self._link.send_promptly()
@@ -224,7 +237,8 @@ class Stream:
             link.engine.send_trailers(self.id, trailers)
         else:
             http = (b":status", b"%d" % (200 if status is None else status.http_status))
-            link.engine.send_headers(self.id, (http, *_CONTENT, *trailers), is_last=True)
+            headers = (http, _CONTENT_TYPE, _ACCEPTED_ENCODINGS, *trailers)
+            link.engine.send_headers(self.id, headers, is_last=True)
         if not self.is_request_complete:
             link.reset_after_status(self)
         link.flush_soon()
