@@ -238,7 +238,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._is_lingering:
             self.flush_soon()
 
-    def flush(self, until: float) -> None:
+    def build_responses(self, until: float) -> None:
         ready, postponed, budget = self._ready, self._postponed, self.budget
         while (ready or postponed) and not self._is_closed:
             has_room = self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full
@@ -260,6 +260,8 @@ class Connection(asyncio.BufferedProtocol):
                 break
             if (ready or postponed) and (monotonic() >= until or budget.used > budget.limit):
                 break
+
+    def flush(self) -> None:
         self._is_flush_due = False
         self._send()
 

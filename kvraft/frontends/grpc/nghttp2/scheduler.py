@@ -14,6 +14,8 @@ LINGER_S: Final = 0.05
 """Longest time for which the reply to a ping waits for a response that can share its packet."""
 WAKES: Final = 128
 """Maximum number of waiting handlers of one queue that are woken per event loop iteration."""
+FLUSH_BATCH: Final = 64
+"""Maximum number of connections whose responses are built before any of them is sent."""
 HEAVY_STEP_S: Final = 0.002
 """A handler counts as heavy after it has run for this long without waiting."""
 
@@ -24,8 +26,11 @@ class Work(Protocol):
     def read_backlog(self) -> None:
         """Process the next part of the postponed input."""
 
-    def flush(self, until: float) -> None:
-        """Build the responses that are ready, stopping at the time `until`, and send them."""
+    def build_responses(self, until: float) -> None:
+        """Build the responses that are ready, stopping at the time `until`."""
+
+    def flush(self) -> None:
+        """Send the queued output."""
 
     def end_lingering(self) -> None:
         """Send the postponed reply to a ping."""
@@ -175,14 +180,33 @@ class Scheduler:
             (heavy if heavy and (is_late or not light) else light).popleft().read_backlog()
 
     def _flush(self) -> None:
-        light, heavy = self._flushing
+        heavy = self._flushing[True]
         until = monotonic() + self._slice_s
-        for _ in range(len(light)):
-            end = until - self._slice_s / 2 if heavy else until
-            light.popleft().flush(end)
-            if light and monotonic() >= end:
-                break
+        self._flush_light(until - self._slice_s / 2 if heavy else until)
         for _ in range(count := len(heavy)):
-            heavy.popleft().flush(min(until, monotonic() + self._slice_s / count))
+            work = heavy.popleft()
+            work.build_responses(min(until, monotonic() + self._slice_s / count))
+            work.flush()
             if monotonic() >= until:
                 break
+
+    def _flush_light(self, until: float) -> None:
+        """Build the responses of several connections before sending the first of them.
+
+        Each write wakes a client, which can displace this process from the CPU's caches.
+        """
+        light, built = self._flushing[False], []
+        for _ in range(len(light)):
+            built.append(work := light.popleft())
+            work.build_responses(until)
+            if light and monotonic() >= until:
+                break
+            if len(built) == FLUSH_BATCH:
+                _flush_all(built)
+        _flush_all(built)
+
+
+def _flush_all(built: list[Work]) -> None:
+    for work in built:
+        work.flush()
+    built.clear()
