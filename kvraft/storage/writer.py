@@ -19,8 +19,8 @@ UNKNOWN_MS = 10.0
 """Initial estimate of the write latency, high enough that the first writes use the thread."""
 MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
-HICCUP_MS = 1.2
-STALL_MS = 20.0
+HICCUP_MS = 3.0
+STALL_MS = 50.0
 """Write latencies below this value count as at most HICCUP_MS in the mean latency. Such short
 delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
