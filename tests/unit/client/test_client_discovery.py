@@ -12,6 +12,7 @@ from fake_node import NO_QUORUM
 from waiting import until
 
 from kvraft_client import AsyncClient, Client
+from kvraft_client._async.discovery import Discovery as AsyncDiscovery
 from kvraft_client.policy import discovery
 
 
@@ -140,13 +141,16 @@ def test_closing_ends_the_streams_of_announcements(cluster):
     until(lambda: not threads("kvraft members"))
 
 
-def test_the_next_event_loop_gets_no_error_from_a_closed_client(cluster, caplog):
-    cluster.announces = True
+def test_the_next_event_loop_gets_no_error_from_a_closed_client(cluster, caplog, monkeypatch):
+    cluster.announces, announced = True, []
+    monkeypatch.setattr(AsyncDiscovery, "_announced", lambda _, each: announced.append(each))
 
     async def use():
+        announced.clear()
         async with AsyncClient(cluster.nodes["n1"].endpoint, discover=True) as kv:
             await kv.status()
-            await asyncio.to_thread(until, lambda: kv._caller._discovery._watches._streams)
+            # gRPC offers no way to await the end of a stream that is cancelled while it opens.
+            await asyncio.to_thread(until, lambda: len(announced) >= 3)
 
     for _ in range(5):
         asyncio.run(use())

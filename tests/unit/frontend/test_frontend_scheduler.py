@@ -89,13 +89,16 @@ class Flood:
 
     def read_backlog(self):
         self._scheduler.spent_s += STEP_S
+        self._clock.work()
         self._turn(self._scheduler.read_soon)
 
-    def flush(self, _until):
+    def build_responses(self, _until):
+        self._clock.work()
+
+    def flush(self):
         self._turn(self._scheduler.flush_soon)
 
     def _turn(self, again):
-        self._clock.work()
         self.turns -= 1
         if self.turns:
             again(self, is_heavy=True)
