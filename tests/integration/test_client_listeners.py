@@ -27,6 +27,7 @@ needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl
 BURST = 1_000
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 """The HTTP/2 preface, with an empty SETTINGS frame."""
+PONG = bytes([0, 0, 8, 6, 1, 0, 0, 0, 0]) + bytes(8)
 PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
@@ -288,12 +289,16 @@ def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
 
         kv.get("a")
         assert len(selector.select(0)) < BURST, "a connected client waited for all handshakes"
-        while selector.get_map():
+        answered = set()
+        while len(answered) < BURST:
             ready = selector.select(LIMIT_S)
             assert ready
             for key, _ in ready:
                 if key.data.advance(key.fileobj):
-                    selector.unregister(key.fileobj)
+                    if is_grpc and key.data in answered:  # a slow burst outlasts the keepalive
+                        key.data.session.write(PONG)
+                        key.fileobj.sendall(key.data.outgoing.read())
+                    answered.add(key.data)
 
         kv.put("a", "2")
         until(

@@ -84,10 +84,11 @@ def test_a_lock_is_lost_after_a_long_suspension(start):
 
 @pytest.mark.usefixtures("at_once")
 def test_a_grant_that_the_store_took_back_is_lost(start):
-    node = start()
+    node, entered = start(), threading.Event()
     with Client(node.endpoint) as kv:
-        node.script["Confirm"] = [lambda request, context: take_back(node)]
+        node.script["Confirm"] = [lambda request, context: entered.wait(10) and take_back(node)]
         with kv.lock("jobs/1", ttl=60.0) as lock:
+            entered.set()
             assert lock.lost.wait(10)
             with pytest.raises(LockLost, match="withdrew the grant"):
                 _ = lock.token
