@@ -8,7 +8,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -37,6 +37,10 @@ TTL.
 The loop counts as blocked if it runs no callback for one interval. With this value, a blocked loop
 is detected while every lease still has about half of its TTL left.
 """
+STAGGER_SHARE = 0.25
+"""Fraction of a lease's remaining time within which its renewal starts, however many other clients
+the event loop has.
+"""
 
 
 class Connections(Protocol):
@@ -49,6 +53,10 @@ class Connections(Protocol):
     @property
     def addresses(self) -> tuple[str, ...]:
         """The addresses of the endpoints that the client currently uses."""
+
+    @property
+    def preferred(self) -> str:
+        """The endpoint that most probably belongs to the leader."""
 
     @property
     def is_closed(self) -> bool:
@@ -141,29 +149,42 @@ class _LoopMonitor:
         while True:
             self.news.clear()
             with self._lock:
-                clients = list(self._clients)
-                if not clients:
+                if not self._clients:
                     del _monitors[self.loop]
                     return
-            pauses = {each: pause_s for each in clients if (pause_s := each.poll_s())}
-            if pauses:
-                self._check(pauses)
+            if pauses := self._pauses():
+                self._check(min(pauses.values()))
 
-    def _check(self, pauses: dict["LoopWatchdog", float]) -> None:
+    def _pauses(self) -> dict["LoopWatchdog", float]:
+        """Return the check interval of each client that still needs checks."""
+        with self._lock:
+            clients = list(self._clients)
+        return {each: pause_s for each in clients if (pause_s := each.poll_s())}
+
+    def _check(self, pause_s: float) -> None:
         """Wait for one interval. If the loop has not run meanwhile, renew until it does."""
-        pause_s, turned = min(pauses.values()), threading.Event()
-        try:
+        turned = threading.Event()
+        with suppress(RuntimeError):  # The event loop has just been closed.
             self.loop.call_soon_threadsafe(turned.set)
-        except RuntimeError:  # The event loop has just been closed.
-            return
-        if self.news.wait(pause_s) or turned.is_set():
-            return
-        for each in sorted(pauses, key=pauses.__getitem__):
-            has_sent = threading.Event()
-            if not turned.is_set() and _start(partial(each.cover, turned, pause_s, has_sent)):
-                has_sent.wait(pause_s / 2)
-        while not turned.wait(pause_s) and any(each.poll_s() for each in pauses):
-            pass
+            if not (self.news.wait(pause_s) or turned.is_set()):
+                self.loop.call_soon_threadsafe(self.news.set)
+                self._cover_all(turned, pause_s)
+
+    def _cover_all(self, turned: threading.Event, blocked_s: float) -> None:
+        """Start the clients' renewals, also for clients that join while the loop is late."""
+        covered: set[LoopWatchdog] = set()
+        while True:
+            self.news.clear()
+            if turned.is_set() or not (pauses := self._pauses()):
+                return
+            waiting = sorted(pauses.keys() - covered, key=LoopWatchdog.remaining_s)
+            for each in waiting:
+                has_sent = threading.Event()
+                if not turned.is_set() and _start(partial(each.cover, turned, blocked_s, has_sent)):
+                    share_s = each.remaining_s() * STAGGER_SHARE / len(waiting)
+                    has_sent.wait(min(blocked_s / 2, share_s))
+            covered = set(pauses)
+            self.news.wait(min(pauses.values()))
 
 
 _monitors: dict[asyncio.AbstractEventLoop, _LoopMonitor] = {}
@@ -237,6 +258,12 @@ class LoopWatchdog:
                 self._monitor = None
             return pause_s
 
+    def remaining_s(self) -> float:
+        """Return the seconds until the first lease expires, or a lock must be confirmed."""
+        with self._caller.lock:
+            limit_s = ATTACH_S if self._grants else self._limit_s
+            return min([limit_s, *(each.remaining_s for each in self._leases)])
+
     def _pause_s(self) -> float:
         """Return the seconds until the next check of the event loop, or 0 if the watchdog thread
         should exit. Also forget lost leases, and locks that no longer need a confirmation.
@@ -266,7 +293,8 @@ class LoopWatchdog:
     ) -> None:
         from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
 
-        config = replace(self._caller.config, endpoints=self._caller.addresses)
+        endpoints = dict.fromkeys((self._caller.preferred, *self._caller.addresses))
+        config = replace(self._caller.config, endpoints=tuple(endpoints))
         with closing(Caller(config)) as own:
             while self._caller.now() < blocked_at + self._limit_s:
                 pause_s = self._pause_s()
@@ -291,18 +319,21 @@ class LoopWatchdog:
         are ignored here; the event loop reports them when it resumes.
         """
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
+        with self._caller.lock:
+            leases, grants = list(self._leases), list(self._grants)
         due = [
             each
-            for each in sorted(self._leases, key=lambda each: each.next_renewal)
+            for each in sorted(leases, key=lambda each: each.next_renewal)
             if (each.renewed_at or 0.0) <= blocked_at or each.next_renewal <= now
         ]
         for first in range(0, len(due), RENEWED_TOGETHER):
             self._renew(own, due[first : first + RENEWED_TOGETHER], limit_s)
-        for grant in list(self._grants):
+        for grant in grants:
             confirmed = own.call(CONFIRM, lock_pb2.ConfirmRequest(key=grant.key), timeout=limit_s)
             if confirmed.result.held:
                 grant.confirmed_at = confirmed.sent_at
-            self._grants.discard(grant)
+            with self._caller.lock:
+                self._grants.discard(grant)
 
     def _renew(self, own: "ThreadCaller", leases: Sequence[HeldLease], limit_s: float) -> None:
         requests = [lease_pb2.KeepAliveRequest(lease_id=each.id) for each in leases]
@@ -317,4 +348,5 @@ class LoopWatchdog:
             if response.ttl_ms and response.header.cluster_id == lease.cluster_id:
                 lease.renewed(response, answer.sent_at)
             else:
-                self._leases.discard(lease)
+                with self._caller.lock:
+                    self._leases.discard(lease)

@@ -71,6 +71,7 @@ class Recovery:
         self._is_wanted = self._had_turn = False
         self._ended: backend.Event | None = None
         """The event that the running task sets when it exits. None if no task is running."""
+        self._task: backend.Task | None = None
         self._stopped = backend.Event()
 
     def failed(self, failure: Failure, now: float) -> None:
@@ -129,14 +130,14 @@ class Recovery:
         if caller.is_closed or caller.config.memory is not None or is_uwsgi_master():
             return False
         self._is_wanted = True
-        if self._ended is None:
+        if self._task is None or self._task.is_done:
             turns = self._turns = self._turns or turns_for(caller.config, self.outage)
             ended = backend.Event()
             try:
-                backend.Task(partial(self._run, caller, turns, ended), "kvraft recovery")
+                task = backend.Task(partial(self._run, caller, turns, ended), "kvraft recovery")
             except KvraftError:  # The process cannot start another thread.
                 return False
-            self._ended = ended
+            self._task, self._ended = task, ended
         return True
 
     def _run(self, caller: Recovering, turns: SharedTurns, ended: backend.Event) -> None:
@@ -172,7 +173,7 @@ class Recovery:
 
     def _retire(self) -> None:
         """Record that the task checks no more endpoints, so that no call waits for it."""
-        self._ended = None
+        self._task = self._ended = None
         self.wake()
 
     def _ask_for_turn(self, caller: Recovering, turns: SharedTurns) -> None:

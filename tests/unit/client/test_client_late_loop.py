@@ -286,3 +286,54 @@ def test_the_clients_of_a_loop_share_one_thread_and_are_all_renewed(start):
             until(lambda: {each.lease_id for each in node.named("KeepAlive")} == leases)
 
     asyncio.run(main())
+
+
+def test_every_renewal_starts_within_the_ttl_although_the_earlier_ones_hang(start, monkeypatch):
+    node, clock, started, done = start(), Clock(), set(), threading.Event()
+
+    def hang(watchdog, *_):
+        started.add(watchdog)
+        done.wait(60)
+
+    monkeypatch.setattr(LoopWatchdog, "_renew_while_blocked", hang)
+
+    async def main():
+        async with AsyncExitStack() as stack:
+            stack.callback(done.set)
+            for _ in range(30):
+                kv = AsyncClient(node.endpoint, clock=clock, timeout=30)
+                await stack.enter_async_context(kv)
+                await stack.enter_async_context(kv.lease(ttl=8))
+            until(lambda: len(started) == 30, 8.0)
+
+    asyncio.run(main())
+
+
+def test_renewals_start_at_the_endpoint_that_the_client_uses(start, black_hole, monkeypatch):
+    node, first = start(), []
+    monkeypatch.setattr(LoopWatchdog, "_send", lambda _, own, __: first.append(own.addresses[0]))
+
+    async def main():
+        kv = AsyncClient([black_hole, node.endpoint], clock=Clock(), timeout=30)
+        async with kv, kv.lease(ttl=6):
+            until(lambda: first)
+
+    asyncio.run(main())
+    assert set(first) == {node.endpoint}
+
+
+def test_a_client_that_gets_its_lease_while_the_loop_is_late_is_renewed(start, monkeypatch):
+    node, clock, delayed = start(), Clock(), []
+
+    async def main():
+        one, other = (AsyncClient(node.endpoint, clock=clock, timeout=30) for _ in range(2))
+        async with one, other, one.lease(ttl=TTL_S) as early, AsyncExitStack() as stack:
+            with monkeypatch.context() as patched:
+                patched.setattr(LoopWatchdog, "keep", lambda *given: delayed.append(given))
+                late = await stack.enter_async_context(other.lease(ttl=2 * TTL_S))
+            block(clock, early, TTL_S / 2)
+            LoopWatchdog.keep(*delayed[0])
+            clock.now += TTL_S / 2
+            until(lambda: late.renewed_at == clock.now, 10.0)
+
+    asyncio.run(main())

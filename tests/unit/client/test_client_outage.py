@@ -297,3 +297,15 @@ def test_a_port_is_down_unless_a_server_responds(check, tls, start, closed_port,
     assert is_down(black_hole, 0.05)
     with SharedAddress([closed_port]) as proxy:
         assert is_down(proxy.endpoint)
+
+
+@pytest.mark.asyncio
+async def test_the_checks_resume_after_their_task_was_cancelled_before_its_start(start):
+    async with AsyncClient(start().endpoint, timeout=10) as kv:
+        begin_outage(kv)
+        kv._caller.recovery.defers_poll(kv._caller)
+        (task,) = (each for each in asyncio.all_tasks() if each.get_name() == "kvraft recovery")
+        task.cancel()
+        await asyncio.wait([task])
+
+        assert (await kv.put("k", "v")).version == 1
