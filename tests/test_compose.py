@@ -16,8 +16,8 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-import trustme
 import yaml
+from certificate_files import certificates
 from docker_sandbox import has_compose
 from processes import serve
 
@@ -293,16 +293,8 @@ def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(run_nodes):
 
 
 def test_a_node_with_tls_that_waits_for_the_others_is_alive(run_nodes, tmp_path):
-    authority = trustme.CA()
-    issued = authority.issue_cert("127.0.0.1")
-    files = {
-        "ca": authority.cert_pem,
-        "cert": issued.cert_chain_pems[0],
-        "key": issued.private_key_pem,
-    }
-    for name, content in files.items():
-        content.write_to_path(str(tmp_path / name))
-    (process,) = run_nodes[1](1, *(f"--client-tls-{name}={tmp_path / name}" for name in files))
+    files = certificates(tmp_path)
+    (process,) = run_nodes[1](1, *(f"--client-tls-{name}={path}" for name, path in files.items()))
     assert checked(process).returncode == 0
 
 

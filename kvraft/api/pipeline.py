@@ -219,7 +219,7 @@ class PipelineStream:
         return inf if shared.unanswered < shared.unanswered_limit else MODEST_CALLS
 
     async def _pause(self) -> None:
-        """Let other work run in the middle of a message, and wait while the node is crowded."""
+        """Let other work run in the middle of a message, and wait while the node is overloaded."""
         if len(self._open) < self._allowance():
             async with self._slicing:
                 await asyncio.sleep(0)

@@ -217,3 +217,10 @@ def require_understood(features: Sequence[str]) -> None:
     if unknown:
         named = ", ".join(feature[:64] for feature in unknown[:4])
         raise invalid(f"the request requires features that this server does not support: {named}")
+
+
+def decoded(request: Any) -> Any:
+    """Return a request unchanged, or raise CallError if it could not be decoded."""
+    if isinstance(request, Unreadable):
+        raise request.error()
+    return request

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
-import trustme
+from certificate_files import certificates
 from machines import LIMIT_S, Machines
 
 from kvraft_client import Client
@@ -17,20 +17,6 @@ def node(tmp_path):
     machines = Machines(tmp_path, "n1")
     yield machines["n1"]
     machines.end()
-
-
-def certificates(folder):
-    """Return the paths `ca`, `cert` and `key`, which suit both the node and its clients."""
-    authority = trustme.CA()
-    issued = authority.issue_cert("127.0.0.1")
-    parts = {
-        "ca": authority.cert_pem,
-        "cert": issued.cert_chain_pems[0],
-        "key": issued.private_key_pem,
-    }
-    for part, blob in parts.items():
-        blob.write_to_path(folder / part)
-    return {part: str(folder / part) for part in parts}
 
 
 @pytest.mark.parametrize("auth", [None, "required", "none"])

@@ -427,7 +427,7 @@ class Caller:
         if address is None or channel is None:
             return None
         asks_first = self._endpoints.wants_probe(
-            address, now, ready=channel.is_ready(), mutation=channel.is_careful_with(effect)
+            address, now, ready=channel.is_ready(), mutation=channel.needs_idle_check(effect)
         )
         return None if asks_first else (address, channel)
 
@@ -457,10 +457,10 @@ class Caller:
             with self.lock:
                 address = attempts.endpoint(self._endpoints, now)
             channel = self.channel(address)
-            ready, is_careful = channel.is_ready(), channel.is_careful_with(attempts.effect)
+            ready, needs_check = channel.is_ready(), channel.needs_idle_check(attempts.effect)
             with self.lock:
                 if address in asked or not self._endpoints.wants_probe(
-                    address, now, ready=ready, mutation=is_careful
+                    address, now, ready=ready, mutation=needs_check
                 ):
                     return address
                 self._endpoints.probing(address, now)

@@ -102,7 +102,7 @@ class Recovery:
                 if not (self.outage.holds(attempts, caller.addresses) and self._start(caller)):
                     return None
                 self._waiting[woken] = None
-            left_s = min(until, attempts.last_chance) - caller.now()
+            left_s = min(until, attempts.retry_deadline) - caller.now()
             if backend.wait(woken, min(left_s, HOLD_MAX_S)):
                 return None
             with caller.lock:

@@ -36,7 +36,7 @@ class Outage:
         """Record a failed attempt. Any other cause than an unavailable node ends the outage."""
         if failure.reason in _UNDECIDED:
             return
-        if not failure.is_of_unfit_node or failure.is_misfit:
+        if not failure.is_node_unavailable or failure.is_misconfigured:
             self.failures.clear()
             return
         if not self.failures:

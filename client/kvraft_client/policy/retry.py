@@ -71,7 +71,7 @@ class Failure:
     """Whether this is the stored error of an earlier request with the same request ID."""
 
     @property
-    def is_of_unfit_node(self) -> bool:
+    def is_node_unavailable(self) -> bool:
         """Whether the node did not respond, or cannot serve calls for now."""
         return self.reason in _UNFIT_NODE
 
@@ -81,7 +81,7 @@ class Failure:
         return _REFUSED in self.message
 
     @property
-    def is_misfit(self) -> bool:
+    def is_misconfigured(self) -> bool:
         """Whether the connection failed because of wrong TLS or port settings."""
         return not self.sent and any(each in self.message for each in _MISFITS)
 
@@ -581,7 +581,7 @@ class Attempts:
         return Outcome.UNKNOWN if self._maybe_applied else Outcome.NOT_APPLIED
 
     @property
-    def last_chance(self) -> float:
+    def retry_deadline(self) -> float:
         """The time after which no retry may start."""
         return self.deadline - self._reserve_s if self._is_mutation else self.deadline
 
@@ -658,7 +658,7 @@ class Attempts:
             wait = max(wait, self._shared.take(now))
         self._all_unfit &= failure.reason in (OLDER_NODE, OTHER_CLUSTER)
         is_over = self._waits > self._rounds(failure) or (self._all_unfit and wait > 0.0)
-        if is_over or now + wait >= self.last_chance:
+        if is_over or now + wait >= self.retry_deadline:
             return None
         if self._is_too_late(now + wait):
             return None
@@ -683,7 +683,7 @@ class Attempts:
 
     def _rounds(self, failure: Failure) -> int:
         """Return the maximum number of backoffs for this kind of failure."""
-        self._all_misfits &= failure.is_misfit
+        self._all_misfits &= failure.is_misconfigured
         return _ROUNDS_SILENT if self._all_misfits else _ROUNDS.get(failure.reason, self._budget)
 
     def _stays_unknown(self, failure: Failure, *, before: bool) -> bool:
@@ -715,7 +715,7 @@ class Attempts:
     ) -> None:
         if failure.code == "DEADLINE_EXCEEDED":
             self._patience_s = 2 * self._limit_s
-        if failure.is_of_unfit_node:
+        if failure.is_node_unavailable:
             endpoints.redials(failure.endpoint).suspect(now, len(endpoints.addresses))
         if failure.reason is None:
             endpoints.failed(failure.endpoint, now, random())

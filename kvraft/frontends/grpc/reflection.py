@@ -15,7 +15,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 from kvraft.api.calls import Send
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import StatusCode
-from kvraft.api.requests import Unreadable
+from kvraft.api.requests import decoded
 from kvraft.v1 import error_pb2
 
 REFLECTION: Final = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
@@ -36,9 +36,7 @@ class ReflectionService:
         self, requests: AsyncIterator[Any], _context: RequestContext, send: Send[Any]
     ) -> None:
         async for request in requests:
-            if isinstance(request, Unreadable):
-                raise request.error()
-            response = reflection_pb2.ServerReflectionResponse(original_request=request)
+            response = reflection_pb2.ServerReflectionResponse(original_request=decoded(request))
             async with self._turns:
                 try:
                     self._answer(request, response)

@@ -8,7 +8,7 @@ from grpc_health.v1 import health_pb2
 from kvraft.api.calls import Send
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import StatusCode
-from kvraft.api.requests import Unreadable
+from kvraft.api.requests import decoded
 from kvraft.api.services import SERVICES, Method, Services
 from kvraft.frontends.grpc.reflection import REFLECTION, ReflectionService
 from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError
@@ -29,12 +29,6 @@ def all_methods(services: Services) -> Mapping[str, Method]:
     for method in standard.values():
         method.checks_cluster = False
     return {**services.methods, **standard}
-
-
-def _decoded(request: Any) -> Any:
-    if isinstance(request, Unreadable):
-        raise request.error()
-    return request
 
 
 # -- Health
@@ -62,7 +56,7 @@ class HealthService:
 
     async def check(self, request: Any, _context: RequestContext) -> Any:
         """Return a service's status; fail with NOT_FOUND if the service does not exist."""
-        name = _decoded(request).service
+        name = decoded(request).service
         if name not in NAMES:
             text = f"there is no service {name[:SHOWN_CHARACTERS]!r}"
             raise StatusError(StatusCode.NOT_FOUND, text)
@@ -84,7 +78,7 @@ class HealthService:
 
     async def watch(self, request: Any, _context: RequestContext, send: Send[Any]) -> None:
         """Send the status of the named service now and whenever it changes."""
-        name = _decoded(request).service
+        name = decoded(request).service
         await self._health.watch(lambda: send(self._response(name)), probe=name != LIVENESS)
 
     def _response(self, service: str) -> health_pb2.HealthCheckResponse:

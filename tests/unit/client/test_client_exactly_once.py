@@ -215,8 +215,8 @@ def test_an_ended_session_is_replaced_silently(start, connect):
     assert identities(node) == [(1, 1, 1), (1, 2, 2), (2, 1, 1)]
 
 
-def anew(node, kv):
-    """The cluster is made again, empty; its first session is somebody else's.
+def replace_cluster(node, kv):
+    """Replace the cluster by an empty one, whose first session belongs to another client.
 
     A real node has to restart for that, which breaks the client's stream.
     """
@@ -233,11 +233,11 @@ def test_a_session_is_not_used_in_another_cluster(start, hears):
     node = start()
     with Client(node.endpoint) as kv:
         kv.put("k", "v")
-        anew(node, kv)
+        replace_cluster(node, kv)
         if hears == "by a read":
             kv.get("k")
         kv.put("k", "v")
-        anew(node, kv)
+        replace_cluster(node, kv)
     assert identities(node) == [(1, 1, 1), (2, 1, 1)]
     assert node.named("Close") == []
 

@@ -56,14 +56,14 @@ class Router:
         """Number of admitted streams on all connections. The connections keep the count."""
         self._stream_limit = services.limits.all_calls()
         limits = services.limits
-        self._crowded_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
-        self._crowded_calls = max(limits.calls - limits.reserved_calls, limits.streams)
+        self._unreserved_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
+        self._unreserved_calls = max(limits.calls - limits.reserved_calls, limits.streams)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
 
-    def is_crowded(self) -> bool:
-        """Return whether only the calls that the node keeps in reserve are left."""
+    def is_at_reserve(self) -> bool:
+        """Return whether the node has reached its limit on calls, apart from the reserve."""
         calls = self.services.unary_calls.count
-        return self.open_streams > self._crowded_streams or calls >= self._crowded_calls
+        return self.open_streams > self._unreserved_streams or calls >= self._unreserved_calls
 
     def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""

@@ -164,7 +164,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         self._streams[stream_id] = stream = Stream(self, stream_id)
         self._last_stream_id = stream_id
-        if len(self._streams) > MODEST_STREAMS and self._router.is_crowded():
+        if len(self._streams) > MODEST_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
         else:
