@@ -101,10 +101,14 @@ def test_the_async_client_has_the_same_timeout(store):
 def test_a_watch_shows_that_no_node_is_reachable_and_resumes(start, caplog, monkeypatch):
     monkeypatch.setattr("kvraft_client._sync.watching.OUTAGE_WARNING_S", 0.1)
     node = start()
+
+    def logged():  # the leases of earlier tests can expire meanwhile
+        return [each.getMessage() for each in caplog.records if each.module == "watching"]
+
     with Client(node.endpoint) as kv, kv.watch("k") as watch:
         assert (watch.next(timeout=0.05), watch.outage) == (None, None)
         node.stop()
-        until(lambda: watch.next(timeout=0.05) is None and caplog.messages)
+        until(lambda: watch.next(timeout=0.05) is None and logged())
         assert isinstance(watch.outage, Unavailable)
 
         again = FakeNode(store=node.store, port=node.port)
@@ -114,6 +118,6 @@ def test_a_watch_shows_that_no_node_is_reachable_and_resumes(start, caplog, monk
         finally:
             again.stop()
 
-    lost, resumed = caplog.messages
+    lost, resumed = logged()
     assert f"keeps reconnecting to {node.endpoint}" in lost
     assert "has resumed" in resumed

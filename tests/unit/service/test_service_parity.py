@@ -91,15 +91,24 @@ def begin(wire: Wire, path: str, request: bytes, **options: Any) -> Any:
 
 
 async def called(wire: Wire, path: str, request: bytes, **options: Any) -> Seen:
-    """Make a call. An endless stream is cancelled after its first response."""
-    call, responses = begin(wire, path, request, **options), []
-    if path in ENDLESS:
-        with suppress(grpc.RpcError):
-            responses.append(await call.read())
-            headers = list(await call.initial_metadata())
-            call.cancel()
-            return Seen(StatusCode.OK, "", headers, responses, [])
-    return await seen_of(call, responses)
+    """Make a call. An endless stream is cancelled after its first response.
+
+    The client is the blocking one, because grpc.aio can drop headers that arrive with the status.
+    """
+
+    def call_and_read() -> Seen:
+        with grpc.insecure_channel(wire.server.address) as channel:
+            call = channel.unary_stream(path)(request, **{"timeout": 20.0, **options})
+            responses = []
+            with suppress(grpc.RpcError):
+                for response in call:
+                    responses.append(response)
+                    if path in ENDLESS:
+                        return Seen(StatusCode.OK, "", list(call.initial_metadata()), responses, [])
+            headers, trailers = list(call.initial_metadata()), list(call.trailing_metadata())
+            return Seen(call.code(), call.details(), headers, responses, trailers)
+
+    return await asyncio.to_thread(call_and_read)
 
 
 class Pair:
