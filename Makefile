@@ -89,7 +89,7 @@ bench: ## run the benchmarks, comparing with other stores if installed; PART="ca
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks $(PART)
 
-protos: ## generate kvraft/v1 from protos/, and the sync client from the async one
+protos: ## generate the stubs from protos/, and the sync client from the async one
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python scripts/generate_protos.py
 	@$(BIN)/python scripts/generate_sync_client.py

@@ -1,9 +1,9 @@
-"""Generate `kvraft/v1` from `protos/`, with the oldest grpcio-tools that is supported.
+"""Generate `kvraft/v1` and `kvraft/etcd` from `protos/`, with the oldest supported grpcio-tools.
 
 Code of an older generator runs on every newer runtime; newer code refuses an older runtime when it
 is imported. So exactly one version may generate, and the result is checked in.
 
-    python scripts/generate_protos.py            write kvraft/v1
+    python scripts/generate_protos.py            write the modules
     python scripts/generate_protos.py --check    exit 1 if what is checked in differs
 """
 
@@ -19,8 +19,7 @@ from pathlib import Path
 TOOLS_VERSION = "1.71.2"
 ROOT = Path(__file__).resolve().parent.parent
 PROTOS = ROOT / "protos"
-GENERATED = Path("kvraft/v1")
-SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py")
+GENERATED = ("kvraft/*/*_pb2.py", "kvraft/*/*_pb2.pyi", "kvraft/*/*_pb2_grpc.py")
 
 
 def require_tools() -> None:
@@ -47,24 +46,24 @@ def generate(protos: Path, out: Path) -> None:
 
 
 def generated_in(root: Path) -> set[str]:
-    """Return the names of the generated modules under `root`."""
-    return {p.name for p in (root / GENERATED).glob("*") if p.name.endswith(SUFFIXES)}
+    """Return the paths of the generated modules, relative to `root`."""
+    return {str(path.relative_to(root)) for pattern in GENERATED for path in root.glob(pattern)}
 
 
 def drift(root: Path, fresh: Path) -> list[str]:
     """Describe the differences between `root` and the newly generated `fresh`."""
     here, there = generated_in(root), generated_in(fresh)
-    complaints = [f"{GENERATED}/{name}: not checked in" for name in sorted(there - here)]
-    complaints += [f"{GENERATED}/{name}: its proto is gone" for name in sorted(here - there)]
+    complaints = [f"{name}: not checked in" for name in sorted(there - here)]
+    complaints += [f"{name}: its proto is gone" for name in sorted(here - there)]
     for name in sorted(here & there):
-        if not filecmp.cmp(root / GENERATED / name, fresh / GENERATED / name, shallow=False):
-            complaints.append(f"{GENERATED}/{name}: differs from its proto")
+        if not filecmp.cmp(root / name, fresh / name, shallow=False):
+            complaints.append(f"{name}: differs from its proto")
     return complaints
 
 
 def main(arguments: list[str]) -> int:
     """Generate the modules. With --check, only compare them, and return 1 if they are stale."""
-    parser = argparse.ArgumentParser(description="Generate kvraft/v1 from protos/.")
+    parser = argparse.ArgumentParser(description="Generate the Python modules from protos/.")
     parser.add_argument("--check", action="store_true", help="compare instead of writing")
     parser.add_argument("--protos", type=Path, default=PROTOS, help="directory of the proto files")
     options = parser.parse_args(arguments)
@@ -80,7 +79,7 @@ def main(arguments: list[str]) -> int:
                 print("run: python scripts/generate_protos.py", file=sys.stderr)
             return 1 if complaints else 0
         for name in generated_in(ROOT):
-            (ROOT / GENERATED / name).unlink()
+            (ROOT / name).unlink()
         shutil.copytree(fresh, ROOT, dirs_exist_ok=True)
     return 0
 

@@ -102,7 +102,7 @@ def test_every_chaos_workload_fault_and_negative_control_is_described():
 
 
 def test_every_rpc_and_message_is_listed():
-    protos = "".join(path.read_text() for path in (ROOT / "protos").rglob("*.proto"))
+    protos = "".join(path.read_text() for path in ROOT.glob("protos/kvraft/v1/*.proto"))
     names = re.findall(r"^ *(?:service|rpc|message|enum) (\w+)", protos, re.MULTILINE)
 
     assert missing(names, "grpc.md") == set()

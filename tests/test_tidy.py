@@ -13,6 +13,7 @@ FUNCTION_LINES_MAX = 50
 BANNED_MODULE_WORDS = {"util", "utils", "helper", "helpers", "manager", "managers", "misc"}
 GENERATED = (
     "kvraft/v1/",
+    "kvraft/etcd/",
     "client/kvraft_client/_sync/",
     "client/kvraft_client/recipes/_sync/",
 )

@@ -1,5 +1,6 @@
 """The request context: caller, expected cluster and deadline of a request."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvraft.api.errors import CallError
@@ -18,6 +19,8 @@ class RequestContext(NamedTuple):
     """Arrival time of the request, on the node's monotonic clock."""
     timeout: float | None
     """Seconds from the request's arrival to the client's deadline; None without a deadline."""
+    metadata: Sequence[tuple[str, str]] = ()
+    """The client's metadata with the keys that the method has declared, in the order received."""
 
     def deadline(self, limits: ServiceLimits) -> float:
         """Return the time by which the node must respond, shortly before the client's deadline.

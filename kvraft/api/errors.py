@@ -6,7 +6,7 @@ for example after a timeout, the outcome depends on whether the command may have
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
@@ -27,6 +27,7 @@ class StatusCode(IntEnum):
     DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
     ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
     RESOURCE_EXHAUSTED = 8
     FAILED_PRECONDITION = 9
     ABORTED = 10
@@ -106,6 +107,15 @@ cannot be reworded, because their text is stored in the replicated state.
 """
 
 
+class Wording(NamedTuple):
+    """The status code and the text with which a protocol reports an error."""
+
+    code: StatusCode
+    message: str
+    has_details: bool = True
+    """Whether the status also carries kvraft's reason and outcome."""
+
+
 class CallError(Exception):
     """The error with which a call fails, including the fields of its ErrorInfo."""
 
@@ -144,6 +154,11 @@ class CallError(Exception):
         return CallError(
             self.reason, self.outcome, fact, advice=self.advice, limit=limit, actual=actual
         )
+
+
+def wording_of(error: CallError) -> Wording:
+    """Return the wording of an error in kvraft's own API."""
+    return Wording(STATUS[error.reason], error.message)
 
 
 def denied_error(denied: Denied) -> CallError:
@@ -211,9 +226,12 @@ def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, 
     return reason, metadata
 
 
-def status_of(error: CallError, endpoints: Mapping[str, str]) -> error_pb2.ErrorStatus:
+def status_of(
+    error: CallError, endpoints: Mapping[str, str], wording: Wording | None = None
+) -> error_pb2.ErrorStatus:
     """Return an error as a protobuf message, for a pipeline reply or a gRPC trailer."""
     reason, metadata = details_of(error, endpoints)
     info = error_pb2.ErrorInfo(reason=reason.value, domain=DOMAIN, metadata=metadata)
     packed = AnyMessage(type_url=ERROR_INFO_URL, value=info.SerializeToString())
-    return error_pb2.ErrorStatus(code=STATUS[error.reason], message=error.message, details=[packed])
+    code, message, _ = wording or wording_of(error)
+    return error_pb2.ErrorStatus(code=code, message=message, details=[packed])

@@ -5,7 +5,7 @@ delivers each result exactly once, through a callback, which avoids one asyncio 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil, inf
 from typing import TypeVar
@@ -39,7 +39,13 @@ class Gateway:
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""
 
-    def context(self, caller: str, cluster: str | None, timeout: float | None) -> RequestContext:
+    def context(
+        self,
+        caller: str,
+        cluster: str | None,
+        timeout: float | None,
+        metadata: Sequence[tuple[str, str]] = (),
+    ) -> RequestContext:
         """Create the context of a new request; raise CallError if it names another cluster.
 
         The cluster name is checked per request, because a client may reconnect between requests.
@@ -48,7 +54,7 @@ class Gateway:
             own = f"the cluster {name}" if name else "a cluster without a name (see --cluster)"
             text = f"{self._node.name} is a node of {own}, but the call is meant for the cluster "
             raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
-        return RequestContext(caller, cluster, self.now(), timeout)
+        return RequestContext(caller, cluster, self.now(), timeout, metadata)
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> None:
         """Replicate and apply a command, then call `done` with the result."""

@@ -7,7 +7,7 @@ which each frontend translates into its own protocol.
 
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
@@ -18,7 +18,7 @@ from kvraft.api.buffers import BufferBudget
 from kvraft.api.calls import Answering, Calls
 from kvraft.api.cluster import ClusterService, HostStatus
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.errors import CallError, Wording, wording_of
 from kvraft.api.gateway import Gateway
 from kvraft.api.health import Health
 from kvraft.api.keys import KeyValueService
@@ -63,6 +63,9 @@ class Method:
         """Set if the method is one read or write, which a frontend can execute without a task."""
         self.checks_cluster = True
         """Whether a call fails if it names another cluster."""
+        self.metadata_keys: tuple[str, ...] = ()
+        """The keys of the metadata that the handler gets in its request context."""
+        self.wording: Callable[[CallError], Wording] = wording_of
         self.request: Any = GetMessageClass(descriptor.input_type)
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
@@ -95,6 +98,17 @@ class Figures(NamedTuple):
     last_backup_s: float
 
 
+class Extension(Protocol):
+    """A further API that a node serves on the same ports."""
+
+    @property
+    def methods(self) -> Mapping[str, Method]:
+        """The methods of that API, by their gRPC path."""
+
+    def stop(self, reason: CallError) -> None:
+        """End the streams of that API, because the node is shutting down."""
+
+
 class Services:
     """The services of one node, shared by all of its frontends."""
 
@@ -105,7 +119,9 @@ class Services:
         requests: RequestLimits | None = None,
         limits: ServiceLimits | None = None,
         host_status: HostStatus | None = None,
+        etcd: Callable[["Services", Node], Extension] | None = None,
     ) -> None:
+        """`etcd` creates the etcd API, which an in-memory store must not load."""
         self._node = node
         self.limits = limits = limits or ServiceLimits()
         self.host_status = host_status or HostStatus()
@@ -114,32 +130,43 @@ class Services:
         self.buffers = BufferBudget(limits.buffer_bytes, node.now)
         self.unary_calls = CallCounter("calls", limits)
         self._streams = CallCounter("streams", limits)
-        calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
+        self.calls = calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
         self.pipelines = Pipelines(calls, self.traffic, (keys, self._leases, locks, sessions))
         self.backups = Backups(calls, node)
-        cluster = ClusterService(calls, node, self.host_status)
+        self.cluster = cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
         services = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
         own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
-            f"/{name}/{method.name}": self._method(
-                method, service, own.get(method.name) or getattr(service, method.name)
+            f"/{name}/{method.name}": self.method(
+                method,
+                service,
+                own.get(method.name) or getattr(service, method.name),
+                self.gateway,
+                is_encoded=isinstance(service, WatchService),
             )
             for (name, descriptor), service in zip(SERVICES.items(), services, strict=True)
             for method in descriptor.methods
         }
-        """All methods, by their gRPC path."""
+        """The methods of kvraft's own API, by their gRPC path."""
+        self.etcd = None if etcd is None else etcd(self, node)
 
-    def _method(
-        self, descriptor: MethodDescriptor, service: object, handler: Handler | Answering
+    def method(
+        self,
+        descriptor: MethodDescriptor,
+        service: object,
+        handler: Handler | Answering,
+        gateway: Gateway,
+        *,
+        is_encoded: bool = False,
     ) -> Method:
         """Wrap a handler to reject undecodable requests, and to count and limit calls."""
         traffic, counter = self.traffic, self.unary_calls
         if isinstance(handler, Answering):
             describe = partial(handler.describe, service)
-            data = DataMethod(describe, handler.response_type, self.gateway, traffic, counter)
+            data = DataMethod(describe, handler.response_type, gateway, traffic, counter)
             return Method(descriptor, data.handle, data=data)
         if not descriptor.server_streaming:
             return Method(descriptor, counted(handler, traffic, counter))
@@ -151,7 +178,7 @@ class Services:
             finally:
                 self._streams.count -= 1
 
-        return Method(descriptor, stream, is_encoded=isinstance(service, WatchService))
+        return Method(descriptor, stream, is_encoded=is_encoded)
 
     def figures(self) -> Figures:
         """Return the node's statistics for metrics. The cost does not grow with the store."""
@@ -181,5 +208,7 @@ class Services:
         self.member_watches.stop()
         self.pipelines.stop(error)
         self._leases.streams.stop(error)
+        if self.etcd is not None:
+            self.etcd.stop(error)
         node.locks.stop(text, node.leader)
         node.watches.stop(text)

@@ -198,6 +198,10 @@ class Traffic:
     def methods(self) -> list[Method]:
         return [self._unread, *self._by_request.values()]
 
+    def add(self, request: type, name: str) -> None:
+        """Keep statistics for a further method, which has requests of the given type."""
+        self._by_request[request] = Method(name)
+
     def refused(self, error: CallError) -> None:
         """Count a request that was rejected before it was decoded."""
         self._unread.ends[end_of(error)] += 1

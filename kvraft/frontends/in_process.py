@@ -67,7 +67,7 @@ class InProcessCall:
         if not method.streams_requests:
             (request,) = [each async for each in request]
         timeout = None if self._until is None else self._until - self._loop.time()
-        context = context_of(self._services, "in-process", self._metadata, timeout)
+        context = context_of(self._services, method, "in-process", self._metadata, timeout)
         if not method.streams_responses:
             await self._send(await method.handler(request, context))
             return

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, status_of
-from kvraft.api.services import Services
+from kvraft.api.errors import CallError, Wording, status_of
+from kvraft.api.services import Method, Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
@@ -16,20 +16,29 @@ DETAILS_KEY: Final = "grpc-status-details-bin"
 
 
 def context_of(
-    services: Services, caller: str, metadata: Iterable[Sequence[object]], timeout: float | None
+    services: Services,
+    method: Method,
+    caller: str,
+    metadata: Iterable[Sequence[object]],
+    timeout: float | None,
 ) -> RequestContext:
     """Create a call's request context; raise CallError if the call names another cluster."""
-    cluster = None
+    cluster, declared = None, []
     for key, value in metadata:
         if key == CLUSTER_KEY and value != cluster:  # join conflicting names, so the check fails
             cluster = str(value) if cluster is None else f"{cluster}, {value}"
+        elif key in method.metadata_keys:
+            declared.append((str(key), str(value)))
     try:
-        return services.gateway.context(caller, cluster, timeout)
+        return services.gateway.context(caller, cluster, timeout, declared)
     except CallError as error:
         services.traffic.refused(error)
         raise
 
 
-def trailer_of(services: Services, error: CallError) -> tuple[tuple[str, bytes]]:
+def trailer_of(
+    services: Services, error: CallError, wording: Wording | None = None
+) -> tuple[tuple[str, bytes]]:
     """Return the trailing metadata of a failed call."""
-    return ((DETAILS_KEY, status_of(error, services.gateway.endpoints()).SerializeToString()),)
+    status = status_of(error, services.gateway.endpoints(), wording)
+    return ((DETAILS_KEY, status.SerializeToString()),)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft.api.cluster import HostStatus
+from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.limits import service_limits
 from kvraft.api.services import Services
 from kvraft.config import GrpcServerKind, ServerConfig, parse_address
@@ -166,6 +167,7 @@ class Server:
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
+            etcd=EtcdServices,
         )
         http = self._build_http(services) if for_http else None
         service = self._build_grpc(services, str(listen), http)

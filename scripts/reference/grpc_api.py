@@ -44,7 +44,7 @@ class Element:
 @cache
 def _files() -> list[Element]:
     protos = ROOT / "protos"
-    sources = sorted(str(path.relative_to(protos)) for path in protos.rglob("*.proto"))
+    sources = sorted(str(path.relative_to(protos)) for path in protos.glob("kvraft/v1/*.proto"))
     with TemporaryDirectory() as folder:
         out = Path(folder, "descriptors")
         options = [f"-I{protos}", "--include_source_info", f"--descriptor_set_out={out}"]

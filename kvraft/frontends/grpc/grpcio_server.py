@@ -73,7 +73,7 @@ def _handler_of(services: Services, method: Method) -> Any:
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:
             metadata = (rpc.invocation_metadata() or ()) if method.checks_cluster else ()
-            context = context_of(services, rpc.peer(), metadata, rpc.time_remaining())
+            context = context_of(services, method, rpc.peer(), metadata, rpc.time_remaining())
             if not method.streams_responses:
                 return await method.handler(request, context)
             if context.cluster is not None:
@@ -83,7 +83,7 @@ def _handler_of(services: Services, method: Method) -> Any:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or
             # hundreds of 4 MiB requests could stay in memory until the next garbage collection.
             del request
-            status = status_for(services, error.with_traceback(None))
+            status = status_for(services, method, error.with_traceback(None))
             trailer = tuple(status.trailer)
             await rpc.abort(grpc.StatusCode[status.code.name], status.message, trailer)
 

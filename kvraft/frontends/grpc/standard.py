@@ -15,9 +15,12 @@ from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError
 
 
 def all_methods(services: Services) -> Mapping[str, Method]:
-    """Return kvraft's methods and the standard ones, by their gRPC path."""
+    """Return kvraft's methods, etcd's methods and the standard ones, by their gRPC path."""
+    etcd = {} if services.etcd is None else services.etcd.methods
     health, describe = HealthService(services), REFLECTION.methods[0]
-    reflection = ReflectionService((*SERVICES, _HEALTH.full_name))
+    reflection = ReflectionService(
+        {*SERVICES, _HEALTH.full_name, *(path.split("/")[1] for path in etcd)}
+    )
     check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
     standard = {
         f"/{_HEALTH.full_name}/Check": Method(check, health.check),
@@ -28,7 +31,7 @@ def all_methods(services: Services) -> Mapping[str, Method]:
     }
     for method in standard.values():
         method.checks_cluster = False
-    return {**services.methods, **standard}
+    return {**services.methods, **etcd, **standard}
 
 
 # -- Health

@@ -6,8 +6,8 @@ difference between the two servers. Released clients recognize `TOO_MANY_CALLS` 
 
 from typing import Final, NamedTuple
 
-from kvraft.api.errors import STATUS, CallError, StatusCode
-from kvraft.api.services import Services
+from kvraft.api.errors import CallError, StatusCode
+from kvraft.api.services import Method, Services
 from kvraft.frontends.metadata import Metadata, trailer_of
 
 SHOWN_CHARACTERS: Final = 100
@@ -44,11 +44,13 @@ NOT_GRPC: Final = Status(
 )
 
 
-def status_for(services: Services, error: CallError | StatusError) -> Status:
+def status_for(services: Services, method: Method, error: CallError | StatusError) -> Status:
     """Return the status for an error that a handler has raised."""
     if isinstance(error, StatusError):
         return error.status
-    return Status(STATUS[error.reason], error.message, trailer_of(services, error))
+    wording = method.wording(error)
+    trailer = trailer_of(services, error, wording) if wording.has_details else ()
+    return Status(wording.code, wording.message, trailer)
 
 
 def unexpected(error: Exception) -> Status:

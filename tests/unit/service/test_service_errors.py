@@ -190,8 +190,8 @@ async def test_a_refused_request_is_freed_without_the_collector(frontend, node, 
 
     services, path = Services(node, limits=limits), "/kvraft.v1.KVService/Put"
     descriptor = kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name["Put"]
-    method = services.methods[path] = services._method(
-        descriptor, None, Answering(refuse, kv_pb2.PutResponse)
+    method = services.methods[path] = services.method(
+        descriptor, None, Answering(refuse, kv_pb2.PutResponse), services.gateway
     )
     method.decode = lambda _: Request()
     server = frontend(services, "127.0.0.1:0")

@@ -39,7 +39,6 @@ YIELD_MESSAGES: Final = 16
 MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
 """Estimate of the time that a task needs for a message, which the scheduler cannot measure."""
 
-_CLUSTER_KEY: Final = CLUSTER_KEY.encode()
 _GRPC: Final = b"application/grpc"
 _USUAL: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -59,6 +58,10 @@ class Router:
         self._unreserved_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
         self._unreserved_calls = max(limits.calls - limits.reserved_calls, limits.streams)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
+        self._metadata_keys = {
+            method: {key.encode() for key in (CLUSTER_KEY, *method.metadata_keys)}
+            for method in self._methods.values()
+        }
 
     def is_at_reserve(self) -> bool:
         """Return whether the node has reached its limit on calls, apart from the reserve."""
@@ -82,10 +85,9 @@ class Router:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
             return
         metadata: Metadata = ()
-        if _CLUSTER_KEY in fields and method.checks_cluster:
-            names = (value for key, value in headers if key == _CLUSTER_KEY)
-            metadata = [(CLUSTER_KEY, name.decode("latin-1")) for name in names]
-            if (size := sum(len(name) + 200 for _, name in metadata)) > STREAM_BYTES:
+        if method.checks_cluster and (keys := self._metadata_keys[method] & fields.keys()):
+            metadata = [(k.decode(), value.decode("latin-1")) for k, value in headers if k in keys]
+            if (size := sum(len(value) + 200 for _, value in metadata)) > STREAM_BYTES:
                 stream.retain(size)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller, metadata)
@@ -126,16 +128,16 @@ class _Call:
     def eviction_status(self) -> Status:
         services = self._router.services
         outcome = Outcome.UNKNOWN if self._is_started else Outcome.NOT_APPLIED
-        return status_for(services, services.buffers.error(outcome))
+        return status_for(services, self._method, services.buffers.error(outcome))
 
     def _context(self) -> RequestContext:
         router, deadline = self._router, self._stream.deadline
         timeout = None if deadline is None else deadline - router.loop.time()
-        return context_of(router.services, self._caller, self._metadata, timeout)
+        return context_of(router.services, self._method, self._caller, self._metadata, timeout)
 
     def _status_of(self, error: Exception) -> Status:
         if isinstance(error, CallError | StatusError):
-            return status_for(self._router.services, error)
+            return status_for(self._router.services, self._method, error)
         logger.error("a gRPC call failed", exc_info=error)  # a handler's bug fails only this call
         return unexpected(error)
 

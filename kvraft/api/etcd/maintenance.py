@@ -1,0 +1,9 @@
+"""etcd's Maintenance service."""
+
+from kvraft.api.calls import Calls
+from kvraft.api.etcd.headers import Headers
+
+
+class MaintenanceService:
+    def __init__(self, calls: Calls, headers: Headers) -> None:
+        self._calls, self._headers = calls, headers

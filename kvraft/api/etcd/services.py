@@ -1,0 +1,88 @@
+"""The etcd v3 API as the frontends use it: the table of its methods."""
+
+from typing import Any
+
+from google.protobuf.descriptor import MethodDescriptor
+
+from kvraft.api.calls import Calls
+from kvraft.api.errors import CallError
+from kvraft.api.etcd.auth import AuthService
+from kvraft.api.etcd.cluster import ClusterService
+from kvraft.api.etcd.elections import ElectionService
+from kvraft.api.etcd.errors import unimplemented, wording_of
+from kvraft.api.etcd.gateway import METADATA_KEYS, EtcdGateway
+from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.keys import KeyValueService
+from kvraft.api.etcd.leases import LeaseService
+from kvraft.api.etcd.locks import LockService
+from kvraft.api.etcd.maintenance import MaintenanceService
+from kvraft.api.etcd.watches import WatchService
+from kvraft.api.services import Handler, Method, Services
+from kvraft.etcd import (
+    auth_pb2,
+    cluster_pb2,
+    election_pb2,
+    kv_pb2,
+    lease_pb2,
+    lock_pb2,
+    maintenance_pb2,
+    watch_pb2,
+)
+from kvraft.replica.interface import Node
+
+
+class EtcdServices:
+    """The etcd services of one node. Pass this class to `Services` as its `etcd` argument."""
+
+    def __init__(self, services: Services, node: Node) -> None:
+        self._services = services
+        self._gateway = EtcdGateway(node, services.limits)
+        calls = Calls(self._gateway, services.calls.requests, services.limits, services.buffers)
+        headers = Headers(node)
+
+        keys = KeyValueService(calls, headers)
+
+        watches = WatchService(calls, headers)
+        leases = LeaseService(calls, headers)
+        locks = LockService(calls, headers)
+        elections = ElectionService(calls, headers)
+
+        cluster = ClusterService(calls, headers)
+        maintenance = MaintenanceService(calls, headers)
+        auth = AuthService(calls, headers)
+
+        self.methods = {
+            f"/{descriptor.full_name}/{method.name}": self._method(method, service)
+            for file, service in (
+                (kv_pb2, keys),
+                (watch_pb2, watches),
+                (lease_pb2, leases),
+                (lock_pb2, locks),
+                (election_pb2, elections),
+                (cluster_pb2, cluster),
+                (maintenance_pb2, maintenance),
+                (auth_pb2, auth),
+            )
+            for descriptor in file.DESCRIPTOR.services_by_name.values()
+            for method in descriptor.methods
+        }
+
+    def _method(self, descriptor: MethodDescriptor, service: object) -> Method:
+        name = f"{descriptor.containing_service.name}/{descriptor.name}"
+        handler = getattr(service, descriptor.name, None) or _missing(name)
+        method = self._services.method(descriptor, service, handler, self._gateway)
+        method.wording, method.metadata_keys = wording_of, METADATA_KEYS
+        if not method.streams_responses:
+            self._services.traffic.add(method.request, f"etcd.{name}")
+        return method
+
+    def stop(self, reason: CallError) -> None:
+        """End the streams and the waiting calls, because the node is shutting down."""
+        del reason
+
+
+def _missing(name: str) -> Handler:
+    async def refuse(*_call: Any) -> None:
+        raise unimplemented(f"{name} is not offered")
+
+    return refuse
