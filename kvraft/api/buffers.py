@@ -14,6 +14,10 @@ logger = logging.getLogger("kvraft")
 
 LOG_PAUSE_S: Final = 10.0
 """Minimum interval between log lines about evictions."""
+SMALL_BYTES: Final = 16 << 10
+"""Maximum size of a small holder, such as an ordinary request that waits for its handler."""
+SMALL_SHARE: Final = 0.25
+"""Fraction of the budget within which small holders are not evicted."""
 CALL_BYTES: Final = 1 << 10
 """Memory of an unanswered call on a stream, in addition to its request."""
 
@@ -30,6 +34,9 @@ class BufferBudget:
 
     The holder that has made no progress for the longest time is evicted first. Clients that stop in
     the middle of a request, or stop reading, therefore cannot lock out the other clients.
+
+    Small holders have a protected share of the budget. Without it, large requests that fill the
+    budget in every event loop iteration would evict each ordinary request before its handler runs.
     """
 
     def __init__(self, limit: int, now: Callable[[], float]) -> None:
@@ -38,27 +45,44 @@ class BufferBudget:
         self.evictions = 0
         self._now = now
         self._holders: OrderedDict[Holder, int] = OrderedDict()
+        self._large: OrderedDict[Holder, None] = OrderedDict()
+        self._large_bytes = 0
         self._logged_at = -inf
 
     def record(self, holder: Holder, size: int) -> None:
         """Record that `holder` has made progress, and now buffers `size` bytes."""
-        self.used += size - self._holders.pop(holder, 0)
+        before = self._holders.pop(holder, 0)
+        self.used += size - before
         if size:
             self._holders[holder] = size
+        if before > SMALL_BYTES or size > SMALL_BYTES:
+            self._large.pop(holder, None)
+            self._classify(holder, before, size)
 
     def resize(self, holder: Holder, size: int) -> None:
         """Record that `holder` now buffers `size` bytes, although it has made no progress."""
         if size and holder in self._holders:
-            self.used += size - self._holders[holder]
-            self._holders[holder] = size
+            before, self._holders[holder] = self._holders[holder], size
+            self.used += size - before
+            self._classify(holder, before, size)
         else:
             self.record(holder, size)
+
+    def _classify(self, holder: Holder, before: int, size: int) -> None:
+        if before > SMALL_BYTES:
+            self._large_bytes -= before
+        if size > SMALL_BYTES:
+            self._large_bytes += size
+            self._large[holder] = None
+        else:
+            self._large.pop(holder, None)
 
     def enforce(self) -> None:
         """Evict holders until the buffered bytes are within the limit."""
         while self.used > self.limit:
-            holder, size = self._holders.popitem(last=False)
-            self.used -= size
+            is_protected = self.used - self._large_bytes <= self.limit * SMALL_SHARE
+            holder = next(iter(self._large if is_protected else self._holders))
+            self.record(holder, 0)
             self.evictions += 1
             holder.evict()
             if self._now() >= self._logged_at + LOG_PAUSE_S:

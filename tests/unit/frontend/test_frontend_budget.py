@@ -9,6 +9,7 @@ import pytest
 import raw_http2 as h2
 from frontend_node import MEGABYTE, eventually, serving
 
+from kvraft.api.buffers import SMALL_BYTES, BufferBudget
 from kvraft.core.commands import Put
 from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
@@ -126,10 +127,37 @@ async def test_an_evicted_call_that_has_started_has_an_unknown_outcome(method):
     async with serving(buffer_bytes=BUDGET) as served:
         served.node.hold = True
         client = await served.connect()
-        client.send(h2.headers(1, method), h2.data(1, h2.message(request) + PUT[:100]))
+        client.send(h2.headers(1, method), h2.data(1, h2.message(request) + PUT[:50_000]))
         await served.node.until_held(1)
+        await client.round_trip()
         await crowd_out(served)
         assert (await client.reply(1)).error == ("OVERLOAD", "UNKNOWN")
+
+
+async def test_a_burst_of_large_requests_spares_small_ones_up_to_their_share():
+    """In one loop iteration, HTTP connections can receive more than the whole budget."""
+
+    class Holder:
+        is_evicted = False
+
+        def evict(self):
+            self.is_evicted = True
+
+    def arrive(size, count):
+        holders = [Holder() for _ in range(count)]
+        for holder in holders:
+            budget.record(holder, size)
+            budget.enforce()
+            assert budget.used <= BUDGET
+        return holders
+
+    budget = BufferBudget(BUDGET, lambda: 0.0)
+    (waiting,) = arrive(3_000, 1)
+    large = arrive(256 << 10, 300)
+    assert (waiting.is_evicted, large[0].is_evicted, large[-1].is_evicted) == (False, True, False)
+    arrive(SMALL_BYTES, BUDGET // SMALL_BYTES)
+    assert waiting.is_evicted
+    assert not any(holder.is_evicted for holder in arrive(MEGABYTE, 3))
 
 
 async def test_an_unread_response_is_evicted_with_a_reset():
