@@ -14,6 +14,7 @@ from kvraft.core.commands import Resolve, SessionClose, SessionOpen
 from kvraft.core.results import (
     CasResult,
     DeleteResult,
+    EtcdResult,
     GuardResult,
     InvariantResult,
     LeaseResult,
@@ -108,6 +109,8 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
             response.release.released = result.released
         case GuardResult():
             response.guard.SetInParent()
+        case EtcdResult():  # this API has no message for it, and reports only the revision
+            pass
         case Refused():
             response.refused.reason = result.reason
             response.refused.message = refused_error(result).message

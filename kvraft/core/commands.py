@@ -18,6 +18,7 @@ from struct import error as struct_error
 from typing import Any, ClassVar, get_args
 
 from kvraft.core.conditions import OPERAND, Condition, encode_condition, read_condition
+from kvraft.core.etcd_commands import ETCD_LAYOUTS, EtcdCommand
 from kvraft.core.layouts import (
     BYTES_8,
     BYTES_16,
@@ -64,7 +65,11 @@ class Reason(StrEnum):
     TOO_LARGE = "TOO_LARGE"
     TTL_OUT_OF_RANGE = "TTL_OUT_OF_RANGE"
     TOO_MANY_ENTRIES = "TOO_MANY_ENTRIES"
+    DUPLICATE_KEY = "DUPLICATE_KEY"
+    """A transaction of etcd's API could write a key twice."""
     # Errors that depend on the store's current state.
+    KEY_NOT_FOUND = "KEY_NOT_FOUND"
+    """A put of etcd's API was to keep the value or the lease of a key that does not exist."""
     LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
     LEASE_EXISTS = "LEASE_EXISTS"
     LEASE_FULL = "LEASE_FULL"
@@ -553,6 +558,7 @@ Mutation = (
     | SetInvariant
     | GuardPrefix
     | Release
+    | EtcdCommand
 )
 """The commands that can carry a request ID (to deduplicate retries) and fencing tokens."""
 
@@ -728,9 +734,12 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     27: layout(NameCluster, name=TEXT_8),
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
     29: CONFIGURATION,
+    **ETCD_LAYOUTS,
 }
 _EXTENDED_CONFIGURE = 30
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5}
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5} | dict.fromkeys(
+    ETCD_LAYOUTS, 5
+)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 

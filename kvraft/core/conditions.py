@@ -280,7 +280,7 @@ def _combine(condition: Condition, truths: Iterator[tuple[int, bool | None]]) ->
             return not deciding, parts[0][1]
 
 
-_FIELD = {
+RECORD_FIELDS = {
     Target.VALUE: 0,
     Target.CREATE_REVISION: 1,
     Target.MOD_REVISION: 2,
@@ -303,7 +303,7 @@ def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | Non
         return _compare(clause, record is not None)
     if record is None:
         return _absent(clause)
-    field = _FIELD.get(target)
+    field = RECORD_FIELDS.get(target)
     if field is not None:
         return _compare(clause, record[field])
     if target is Target.NUMBER:

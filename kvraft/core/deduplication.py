@@ -11,6 +11,7 @@ from kvraft.core.keyspace import Table
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import (
+    EtcdResult,
     Refused,
     Replayed,
     Resolved,
@@ -142,7 +143,7 @@ def pack_outcome(request_hash: bytes, result: Result, reply_bytes: int) -> bytes
     """Encode a result for storage, truncating it if it exceeds `reply_bytes`."""
     if value_bytes(result) <= reply_bytes:
         reply = encode_result(result)
-        if len(reply) <= reply_bytes:
+        if len(reply) <= reply_bytes or isinstance(result, EtcdResult):  # at most 20 KB
             return request_hash + _DONE + reply
     return request_hash + _OMITTED + encode_result(truncate(result, reply_bytes))
 

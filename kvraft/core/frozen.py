@@ -21,7 +21,7 @@ from kvraft.core.commands import (
     SetInvariant,
 )
 from kvraft.core.deduplication import Deduplication, split_sequence
-from kvraft.core.history import History
+from kvraft.core.history import NO_FLOOR, History
 from kvraft.core.keyspace import K, Keyspace, Table, TableView, V
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.leases import LeaseRecord
@@ -82,11 +82,15 @@ MEMBERS_WITH_REPLACEMENTS = 3
 """Format version of the MEMBERS section when it also includes replacements and removed members."""
 LIMITS_WITH_STATE = 4
 """Format version of the snapshot's LIMITS section if it includes the storage quota."""
+HISTORY_WITH_FLOOR = 2
+"""Format version of the HISTORY section if it includes the compaction floor of etcd's API."""
 
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
 CLUSTER = Struct("<qH")  # cluster_id, cluster version
-LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, whether a write with a TTL created it
+LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, origin
+IMPLICIT, OF_ETCD = 1, 2
+"""The origins of a lease other than a plain grant: a write with a TTL, and `EtcdLeaseGrant`."""
 KEY = Struct("<HIqqqq")  # a key: key and value sizes, create and mod revisions, version, lease ID
 SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
 SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, result size
@@ -145,6 +149,12 @@ def _limits(limits: ApplyLimits) -> bytes:
     return section(Section.LIMITS, head + I64.pack(limits.state_bytes), LIMITS_WITH_STATE)
 
 
+def _history_head(count: int, floor: int) -> bytes:
+    if floor == NO_FLOOR:
+        return section(Section.HISTORY, I64.pack(count))
+    return section(Section.HISTORY, I64.pack(count) + I64.pack(floor), HISTORY_WITH_FLOOR)
+
+
 # -- The frozen state
 # Equal states have identical encodings on every node, whether built from the log or a snapshot.
 
@@ -187,7 +197,7 @@ class FrozenState:
         )
         self._invariants = invariants
         self._guards = guards
-        self._events = history.freeze()
+        self._events, self._floor = history.freeze(), history.floor
         self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
         self._leases = self._freeze(leases)
         self._keys = self._freeze(keyspace)
@@ -236,8 +246,8 @@ class FrozenState:
         for chunk in self._leases.chunks():
             yield b"".join(
                 [
-                    LEASE.pack(lease_id, ttl_ms, deadline_ms, key is not None)
-                    for lease_id, (ttl_ms, deadline_ms, key) in chunk
+                    LEASE.pack(lease_id, ttl_ms, deadline_ms, OF_ETCD if etcd else key is not None)
+                    for lease_id, (ttl_ms, deadline_ms, key, etcd) in chunk
                 ]
             )
 
@@ -281,7 +291,7 @@ class FrozenState:
         yield from _joined(sized(U32, INVARIANT.encode(each)) for each in self._invariants)
 
     def _history_pieces(self) -> Iterator[bytes]:
-        yield section(Section.HISTORY, I64.pack(len(self._events)))
+        yield _history_head(len(self._events), self._floor)
         for chunk, offsets in self._events.pieces():
             parts: list[bytes] = []
             size = 0

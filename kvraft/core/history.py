@@ -5,7 +5,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from heapq import merge
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from operator import attrgetter, is_not, itemgetter
 from typing import NamedTuple
 
@@ -211,6 +211,20 @@ class Revision(NamedTuple):
     events: tuple[Event, ...]
 
 
+class Moment(NamedTuple):
+    """The state at a revision, changed by the first `events` events of the next revision."""
+
+    revision: int
+    events: int = 0
+
+
+Replacement = tuple[bytes, Record | None, Record | None]
+"""An event's key, previous record and new record."""
+
+NO_FLOOR = -1
+"""The compaction floor of a store that was never compacted. As in etcd, it is below revision 0."""
+
+
 class History:
     """The events of all revisions above `compacted_revision`."""
 
@@ -222,12 +236,15 @@ class History:
         "compacted_revision",
         "count",
         "discarded",
+        "floor",
         "size_bytes",
     )
 
     def __init__(self, compacted_revision: int = 1) -> None:
         self.compacted_revision = compacted_revision
         """The oldest revision that can be read. All events after it are retained."""
+        self.floor = NO_FLOOR
+        """The revision of the last `Compact` command. Only etcd's API obeys it."""
         self.count = 0
         """Number of revisions with events."""
         self.size_bytes = 0
@@ -359,6 +376,24 @@ class History:
             found.append(Revision(number, time_ms, (first, *(event for _, _, event in others))))
             seen += 1 + len(others)
         return found
+
+    def since(self, moment: Moment, count: int) -> tuple[Iterator[Replacement], int | None]:
+        """Return the events after a retained moment: `count` events, and the rest of a revision.
+
+        Also return the revision of the last of these events, or None if at most `count` are left.
+        """
+        first = self._position_behind(moment.revision) + moment.events
+        end, last = self._end, None
+        if first + count < end:
+            chunk = self._chunks[self._index_of(first + count - 1)]
+            last = chunk.revisions[first + count - 1 - chunk.first]
+            end = self._position_behind(last)
+        pieces = []
+        for chunk in self._chunks[max(0, self._index_of(first)) : self._index_of(end - 1) + 1]:
+            part = slice(max(0, first - chunk.first), end - chunk.first)
+            columns = chunk.keys[part], chunk.befores[part], chunk.records[part]
+            pieces.append(zip(*columns, strict=True))
+        return chain.from_iterable(pieces), last
 
     def _events_from(self, position: int) -> Iterator[tuple[int, int, Event]]:
         for chunk in islice(self._chunks, max(0, self._index_of(position)), None):

@@ -13,11 +13,13 @@ from sortedcontainers import SortedDict, SortedList
 
 from kvraft.core.commands import Reason
 from kvraft.core.keyspace import Table
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, ApplyLimits
 from kvraft.core.results import Refused
 
-LeaseRecord = tuple[int, int, bytes | None]
-"""A lease's TTL, deadline and key. The key is set only if a write with a TTL created the lease."""
+LeaseRecord = tuple[int, int, bytes | None, bool]
+"""A lease's TTL, deadline and key, and whether `EtcdLeaseGrant` created it. The key is set only if
+a write with a TTL created the lease.
+"""
 
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
@@ -26,7 +28,7 @@ _OWN_IDS_END = 1 << 48
 
 
 class Leases:
-    __slots__ = ("_attached", "_due", "_ttls", "granted_count", "next_id", "table")
+    __slots__ = ("_attached", "_due", "_etcd_ttls", "_ttls", "granted_count", "next_id", "table")
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LeaseRecord] = Table()
@@ -36,6 +38,7 @@ class Leases:
         # Each item packs (deadline, id) into one int, which needs a third of a tuple's memory.
         self._due = SortedList()
         self._ttls = SortedDict()  # ttl_ms -> number of leases
+        self._etcd_ttls = SortedDict()  # the same for etcd's leases, which ignore `ttl_max_ms`
 
     @property
     def implicit_count(self) -> int:
@@ -70,6 +73,13 @@ class Leases:
         self.next_id = chosen + 1
         return chosen
 
+    def choose_etcd_id(self, cluster_id: int) -> int:
+        """Return a new lease ID that neither a program nor another cluster is likely to choose."""
+        while True:
+            chosen = ETCD_LEASE_IDS + cluster_id // 4 + self.choose_id()
+            if self.table.get(chosen) is None:
+                return chosen
+
     def reserve_id(self, lease_id: int) -> None:
         """Prevent a client-chosen lease ID from being generated, as the client may reuse it."""
         if self.next_id <= lease_id < _OWN_IDS_END:
@@ -81,31 +91,41 @@ class Leases:
             first += 1
         return first
 
-    def add(self, lease_id: int, ttl_ms: int, deadline_ms: int, key: bytes | None = None) -> None:
+    def add(
+        self,
+        lease_id: int,
+        ttl_ms: int,
+        deadline_ms: int,
+        key: bytes | None = None,
+        *,
+        is_etcd: bool = False,
+    ) -> None:
         """Add a lease with an unused ID. Pass `key` if the lease only implements that key's TTL."""
         assert self.table.get(lease_id) is None, lease_id
-        self.table.put(lease_id, (ttl_ms, deadline_ms, key))
+        self.table.put(lease_id, (ttl_ms, deadline_ms, key, is_etcd))
         self._due.add(deadline_ms << _ID_BITS | lease_id)
-        self._ttls[ttl_ms] = self._ttls.get(ttl_ms, 0) + 1
+        ttls = self._etcd_ttls if is_etcd else self._ttls
+        ttls[ttl_ms] = ttls.get(ttl_ms, 0) + 1
         if key is None:
             self.granted_count += 1
 
     def renew(self, lease_id: int, deadline_ms: int) -> None:
-        ttl_ms, old_deadline_ms, key = self.live(lease_id)
+        ttl_ms, old_deadline_ms, key, is_etcd = self.live(lease_id)
         if deadline_ms != old_deadline_ms:
             self._due.remove(old_deadline_ms << _ID_BITS | lease_id)
             self._due.add(deadline_ms << _ID_BITS | lease_id)
-            self.table.put(lease_id, (ttl_ms, deadline_ms, key))
+            self.table.put(lease_id, (ttl_ms, deadline_ms, key, is_etcd))
 
     def end(self, lease_id: int) -> list[bytes]:
         """Remove a live lease and return its sorted keys."""
-        ttl_ms, deadline_ms, key = self.table.remove(lease_id)
+        ttl_ms, deadline_ms, key, is_etcd = self.table.remove(lease_id)
         self._due.remove(deadline_ms << _ID_BITS | lease_id)
-        count = self._ttls[ttl_ms]
+        ttls = self._etcd_ttls if is_etcd else self._ttls
+        count = ttls[ttl_ms]
         if count == 1:
-            del self._ttls[ttl_ms]
+            del ttls[ttl_ms]
         else:
-            self._ttls[ttl_ms] = count - 1
+            ttls[ttl_ms] = count - 1
         if key is not None:
             return [key]
         self.granted_count -= 1
@@ -136,19 +156,23 @@ class Leases:
 
     def smallest_ttl_ms(self) -> int | None:
         smallest: int | None = self._ttls.peekitem(0)[0] if self._ttls else None
+        if self._etcd_ttls:
+            of_etcd: int = self._etcd_ttls.peekitem(0)[0]
+            return min(of_etcd, smallest or of_etcd)
         return smallest
 
     def largest_ttl_ms(self) -> int:
+        """Return the largest TTL among the leases to which the limit `ttl_max_ms` applies."""
         largest: int = self._ttls.peekitem(-1)[0] if self._ttls else 0
         return largest
 
     # -- Errors
 
     def refuse_grant(
-        self, lease_id: int | None, ttl_ms: int, limits: ApplyLimits
+        self, lease_id: int | None, ttl_ms: int, limits: ApplyLimits, *, is_etcd: bool = False
     ) -> Refused | None:
         """Return an error if the lease cannot be granted, or None."""
-        refused = refuse_ttl(ttl_ms, limits)
+        refused = refuse_ttl(ttl_ms, limits, is_etcd=is_etcd)
         if refused is not None:
             return refused
         if lease_id is not None and self.get(lease_id) is not None:
@@ -169,8 +193,8 @@ def lease_is_implicit(lease_id: int) -> Refused:
     return Refused(Reason.LEASE_FULL, message)
 
 
-def refuse_ttl(ttl_ms: int, limits: ApplyLimits) -> Refused | None:
-    low, high = limits.ttl_min_ms, limits.ttl_max_ms
+def refuse_ttl(ttl_ms: int, limits: ApplyLimits, *, is_etcd: bool = False) -> Refused | None:
+    low, high = limits.ttl_min_ms, ETCD_TTL_MAX_MS if is_etcd else limits.ttl_max_ms
     if low <= ttl_ms <= high:
         return None
     return Refused(Reason.TTL_OUT_OF_RANGE, f"ttl_ms is {ttl_ms}, it must be {low} to {high}")

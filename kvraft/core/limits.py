@@ -238,6 +238,23 @@ PLACE_ENTRIES = 4
 that a command may touch. It takes 12 us, whereas deleting a key takes 3 us.
 """
 
+ETCD_TXN_DEPTH = 32
+"""Maximum number of levels in a transaction of etcd's API, counting the outermost one."""
+ETCD_TXN_ENTRIES = 5_000
+"""Maximum number of comparisons and operations in all levels of a transaction of etcd's API."""
+ETCD_TTL_MAX_MS = 9_000_000_000_000
+"""Maximum TTL of a lease of etcd's API, which is the same as in etcd (285 years)."""
+ETCD_LEASE_IDS = 1 << 62
+"""The IDs that the store chooses for leases of etcd's API are above this number."""
+COMPARED_PER_TOUCHED = 10
+"""Comparing this many keys of a range takes no longer than writing one key."""
+COMPARED_BYTES = 1_024
+"""Comparing this many bytes of a value takes no longer than looking up one key."""
+RANGE_READ_KEYS = 2_000
+"""Default number of keys that one step of a `RangeRead` returns (under 1 ms)."""
+RANGE_READ_EVENTS = 5_000
+"""Number of events that one step of a `RangeRead` examines (1 to 2 ms)."""
+
 JSON_DEPTH = 64
 """Maximum nesting depth of a JSON value. Conditions and actions treat a deeper value as invalid."""
 

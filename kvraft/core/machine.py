@@ -42,6 +42,8 @@ from kvraft.core.commands import (
     request_hash,
 )
 from kvraft.core.deduplication import named
+from kvraft.core.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn, EtcdWrite
+from kvraft.core.etcd_writes import compact, plan_etcd
 from kvraft.core.guards import exclusive_locks, refuse_fences
 from kvraft.core.history import Cause, Event, Revision
 from kvraft.core.keyspace import lease_of
@@ -60,6 +62,7 @@ from kvraft.core.results import (
     AcquireResult,
     AttachResult,
     Ending,
+    EtcdResult,
     GuardResult,
     InvariantResult,
     LeaseResult,
@@ -79,6 +82,10 @@ from kvraft.core.state import State
 from kvraft.core.validation import invalid, shown
 from kvraft.core.versions import HELD, keeps_limits, keeps_numbers
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
+
+_OtherMutation = (
+    LeaseGrant | EtcdLeaseGrant | LeaseRevoke | SetInvariant | GuardPrefix | Release | Compact
+)
 
 
 class StateMachine(State):
@@ -210,19 +217,35 @@ class StateMachine(State):
 
     def _mutate(self, plan: Plan, mutation: Mutation) -> Result:
         """Execute a mutation. A rejected mutation changes nothing."""
-        if not isinstance(mutation, KeyMutation):
+        result: Result
+        if isinstance(mutation, KeyMutation):
+            result = PLANNERS[type(mutation)](plan, mutation)
+        elif isinstance(mutation, EtcdWrite):
+            result = plan_etcd(plan, mutation, self._history)
+        else:
             return self._mutate_others(mutation)
-        result = PLANNERS[type(mutation)](plan, mutation)
         if plan.steps and not isinstance(result, Refused):
             self._commit(plan)
         return result
 
-    def _mutate_others(
-        self, mutation: LeaseGrant | LeaseRevoke | SetInvariant | GuardPrefix | Release
-    ) -> Result:
+    def evaluate(self, txn: EtcdTxn) -> EtcdResult | Refused:
+        """Return the result of a valid transaction without puts and deletes, without a log entry.
+
+        This works at every cluster version. Read the ranges as after a command.
+        """
+        plan = self._plan()
+        result = plan_etcd(plan, txn, self._history)
+        assert not plan.steps, "the transaction is read-only"
+        return result
+
+    def _mutate_others(self, mutation: _OtherMutation) -> Result:  # noqa: PLR0911 - one line for each command
         match mutation:
             case LeaseGrant():
                 return self._grant_lease(mutation)
+            case EtcdLeaseGrant():
+                return self._grant_etcd_lease(mutation)
+            case Compact():
+                return compact(self._history, mutation.revision, self.revision)
             case LeaseRevoke():
                 return self._revoke_lease(mutation)
             case SetInvariant():
@@ -535,11 +558,14 @@ class StateMachine(State):
         ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
         for request_id in self._lock_requests.of_lease(lease_id):
             self._leave(request_id, ending)
+        is_etcd = self._leases.live(lease_id)[3]
         keys = self._leases.end(lease_id)
         remove = self._keyspace.remove
         events = [Event(key, None, remove(key), cause) for key in keys]
         self._settle()
-        self._end_revision(self.revision + 1, events)
+        changes_locks = self.lock_changes and self.lock_changes[-1].revision > self.revision
+        if events or changes_locks or not is_etcd:
+            self._end_revision(self.revision + 1, events)
         return len(keys)
 
     def _end_request(
@@ -566,6 +592,16 @@ class StateMachine(State):
         self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
         self.revision += 1
         return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
+
+    def _grant_etcd_lease(self, command: EtcdLeaseGrant) -> LeaseResult | Refused:
+        leases, ttl_ms = self._leases, command.ttl_ms
+        refused = leases.refuse_grant(command.lease_id, ttl_ms, self.limits, is_etcd=True)
+        if refused is not None:
+            return refused
+        lease_id = command.lease_id or leases.choose_etcd_id(self.cluster_id)
+        leases.reserve_id(lease_id)
+        leases.add(lease_id, ttl_ms, self.cluster_time_ms + ttl_ms, is_etcd=True)
+        return LeaseResult(lease_id, ttl_ms, ttl_ms)
 
     def _renew_lease(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
         lease = self._leases.get(command.lease_id)

@@ -116,6 +116,21 @@ class TxnResult:
 
 
 @value
+class EtcdResult:
+    """The result of an `EtcdPut`, `EtcdDelete`, `EtcdTxn` or `Compact`. It is never truncated."""
+
+    revision: int
+    """The store's revision after the command."""
+    changed: int = 0
+    """The number of keys that were put or deleted. If it is 0, the command created no revision."""
+    outcomes: tuple[int, ...] = ()
+    """One number for each operation that ran, in order, beginning with the command itself. A
+    transaction has 1 if its comparisons held and otherwise 0, and precedes its own operations. A
+    put has 1, a range 0, and a delete the number of keys that it deleted. `Compact` has no number.
+    """
+
+
+@value
 class InvariantResult:
     key: bytes
     is_prefix: bool
@@ -279,6 +294,7 @@ Result = (
     | CasResult
     | UpdateResult
     | TxnResult
+    | EtcdResult
     | Unmet
     | InvariantResult
     | SessionResult
@@ -467,6 +483,7 @@ _KEPT: dict[int, Form[Any]] = {
     13: layout(SessionResult, session_id=INT64),
     19: layout(ReleaseResult, released=FLAG),
     21: layout(GuardResult, prefix=BYTES_16),
+    25: layout(EtcdResult, revision=INT64, changed=UINT32, outcomes=many(U16, UINT32)),
 }
 """Result types of mutations, which are stored so that a retry gets the same result."""
 _READS: dict[int, Form[Any]] = {

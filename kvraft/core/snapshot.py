@@ -26,6 +26,8 @@ from kvraft.core.frozen import (
     CLUSTER_WITH_VERSION,
     COUNTERS,
     EVENT,
+    HISTORY_WITH_FLOOR,
+    IMPLICIT,
     KEY,
     KEY_OUTCOME,
     LEASE,
@@ -33,6 +35,7 @@ from kvraft.core.frozen import (
     MAGIC,
     MEMBERS_WITH_CONFIGURATION,
     MEMBERS_WITH_REPLACEMENTS,
+    OF_ETCD,
     SECTION_HEADER,
     SESSION,
     SESSION_OUTCOME,
@@ -84,17 +87,17 @@ class LoadedLeases:
         self._waiting: dict[int, tuple[int, int]] = {}
         self._last = 0
 
-    def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, implicit: int) -> None:
-        if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or implicit > 1:
+    def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, origin: int) -> None:
+        if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or origin > OF_ETCD:
             raise CodecError(
                 f"corrupt snapshot: lease {lease_id} is invalid or out of order "
                 f"(it comes after {self._last})"
             )
         self._last = lease_id
-        if implicit:
+        if origin == IMPLICIT:
             self._waiting[lease_id] = (ttl_ms, deadline_ms)
         else:
-            self.leases.add(lease_id, ttl_ms, deadline_ms)
+            self.leases.add(lease_id, ttl_ms, deadline_ms, is_etcd=origin == OF_ETCD)
 
     def attach(self, lease_id: int, key: bytes) -> None:
         implicit = self._waiting.pop(lease_id, None)
@@ -209,6 +212,11 @@ class LoadedHistory:
         self._count(revision, before, live, 1)
         event = Event(key, live, before, Cause(cause))
         self._latest[key] = self.history.load(revision, time_ms, event, latest)
+
+    def load_floor(self, floor: int) -> None:
+        if not 0 <= floor <= self._counters.revision:
+            raise CodecError(f"corrupt snapshot: the compaction floor {floor} is out of range")
+        self.history.floor = floor
 
     def finish(self) -> None:
         """Raise CodecError if the events are inconsistent with the current keys."""
@@ -345,6 +353,7 @@ _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
     Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION, MEMBERS_WITH_REPLACEMENTS),
     Section.LIMITS: (LIMITS_WITH_STATE,),
+    Section.HISTORY: (HISTORY_WITH_FLOOR,),
 }
 _HEAD_BYTES = 1 << 17
 """Maximum size of a snapshot section's metadata; enough for 255 members with 255-byte names."""
@@ -453,13 +462,7 @@ class StateLoader:
 
     def _count(self, expected: Section, layout: Struct) -> Generator[int, None, range]:
         head = yield from self._section(expected)
-        count = head.number(layout)
-        head.finish()
-        if count < 0:
-            raise CodecError(
-                f"corrupt snapshot: section {expected.name} claims to have {count} items"
-            )
-        return range(count)
+        return _items(head, head.number(layout))
 
     def _leases(self, counters: Counters) -> Generator[int, None, LoadedLeases]:
         leases = LoadedLeases(counters)
@@ -528,7 +531,11 @@ class StateLoader:
         return rows
 
     def _history(self, loaded: LoadedHistory) -> Generator[int, None, History]:
-        for _ in (yield from self._count(Section.HISTORY, I64)):
+        section = yield from self._section(Section.HISTORY)
+        count = section.number(I64)
+        if section.end == 2 * I64.size:
+            loaded.load_floor(section.number(I64))
+        for _ in _items(section, count):
             head = yield from self._take(EVENT.size)
             revision, time_ms, cause, key_size, size = EVENT.unpack(head)
             before: Record | None = None
@@ -603,6 +610,14 @@ def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
     tokens skip far ahead, so that they never repeat numbers that the old cluster issued.
     """
     return machine.successor(index=index, leap=REVISION_LEAP)
+
+
+def _items(head: Reader, count: int) -> range:
+    """Check the item count of a section whose head has been read completely."""
+    head.finish()
+    if count < 0:
+        raise CodecError(f"corrupt snapshot: section {head.subject} claims to have {count} items")
+    return range(count)
 
 
 def _counters(head: Reader) -> Counters:

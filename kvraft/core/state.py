@@ -15,12 +15,13 @@ from kvraft.core.commands import (
     SetInvariant,
 )
 from kvraft.core.deduplication import Deduplication
+from kvraft.core.etcd_reads import RangeRead, Row, Step, refuse_revision
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History, PastPage, Revision
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.leases import Leases
-from kvraft.core.limits import PAST_READ_STEPS, Amounts, ApplyLimits
+from kvraft.core.limits import PAST_READ_STEPS, RANGE_READ_KEYS, Amounts, ApplyLimits
 from kvraft.core.locks import (
     EndedLockRequests,
     LockChange,
@@ -40,6 +41,7 @@ from kvraft.core.results import (
     LockDescription,
     LockRequestState,
     Page,
+    Refused,
 )
 from kvraft.core.versions import FIRST_VERSION
 
@@ -253,10 +255,52 @@ class State:
         """Return the changes after `revision`, grouped by revision."""
         return self._history.after(revision, limit, events)
 
+    # -- reading for etcd's API
+
+    @property
+    def etcd_floor(self) -> int:
+        """The revision of the last `Compact` command, or -1. kvraft's own API ignores it.
+
+        etcd's API can read at a revision that is at least `etcd_floor` and `compacted_revision`. It
+        can watch from a revision that is at least `etcd_floor` and above `compacted_revision`, or
+        from revision 1 while `compacted_revision` is 1, because that revision has no events.
+        """
+        return self._history.floor
+
+    def refuse_revision(self, revision: int) -> Refused | None:
+        """Return FUTURE or COMPACTED if etcd's API cannot read at a positive revision, or None."""
+        return refuse_revision(revision, self._history, self.revision)
+
+    def read_range(self, read: RangeRead, limit: int = RANGE_READ_KEYS) -> list[Row] | None:
+        """Return up to `limit` further rows of a range, with a bounded amount of work.
+
+        A call may return fewer rows, or none, before the end: repeat it until `read.is_done`. To
+        get only `read.count`, repeat it with the limit 0 until the count is not None.
+
+        Return None if the history has dropped events that the read needs. `etcd_floor` is ignored.
+        """
+        return read.read(self._history, self._keyspace, self.revision, limit)
+
+    def previous(self, step: Step) -> list[Row] | None:
+        """Return the records that a put replaced or a delete removed, in key order.
+
+        Return None if the history has dropped them. The state must have applied the command.
+        """
+        if not step.outcome:
+            return []
+        if step.moment.revision < self.compacted_revision:
+            return None
+        events, _ = self._history.since(step.moment, step.outcome)
+        return [(key, old) for key, old, _ in islice(events, step.outcome) if old is not None]
+
     # -- leases
 
     def has_lease(self, lease_id: int) -> bool:
         return self._leases.get(lease_id) is not None
+
+    def is_implicit_lease(self, lease_id: int) -> bool:
+        """Return whether a live lease was created by a write with `ttl_ms`, and not granted."""
+        return self._leases.is_implicit(lease_id)
 
     def describe_lease(self, lease_id: int) -> LeaseDescription | None:
         """Return a lease with all its keys, or None. The cost grows with the number of keys."""
@@ -271,7 +315,7 @@ class State:
         return [self._describe(lease_id, ()) for lease_id in ids[:limit]], len(ids) > limit
 
     def _describe(self, lease_id: int, keys: tuple[bytes, ...]) -> LeaseDescription:
-        ttl_ms, deadline_ms, _ = self._leases.live(lease_id)
+        ttl_ms, deadline_ms, _, _ = self._leases.live(lease_id)
         remaining_ms = max(0, deadline_ms - self.cluster_time_ms)
         count = self._leases.key_count(lease_id)
         return LeaseDescription(lease_id, ttl_ms, remaining_ms, keys, count)

@@ -131,6 +131,8 @@ class Plan:
     """A transaction's uncommitted writes, which its own reads must see; None for other commands."""
     touched = 0
     """Number of keys written, deleted or scanned so far."""
+    compared = 0
+    """The work of the comparisons over ranges so far, in keys."""
     read_bytes = 0
     """Total size of the keys returned by range reads."""
     written_bytes = 0

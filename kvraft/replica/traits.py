@@ -38,6 +38,15 @@ from kvraft.core.commands import (
     Upgrade,
 )
 from kvraft.core.conditions import Condition, Target, clauses_of
+from kvraft.core.etcd_commands import (
+    Compact,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdOperation,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+)
 from kvraft.core.machine import StateMachine
 
 # -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
@@ -72,13 +81,13 @@ class EntryCosts:
         self._wide = wide
         self._given: dict[bytes, int] = {}
 
-    def of(self, command: Command | Operation) -> int:
+    def of(self, command: Command | Operation | EtcdOperation) -> int:
         condition = 0
         if isinstance(command, Request):
             if command.condition is not None:
                 condition = self._condition(command.condition)
             command = command.mutation
-        if isinstance(command, (Put, CompareAndSet)):  # fast path
+        if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
             key = command.key
             self._given[key] = self._given.get(key, 0) + len(command.value)
             return condition + 1
@@ -89,6 +98,17 @@ class EntryCosts:
         """Return a transaction's cost. Both branches count, because either branch may run."""
         operations = (*command.then, *command.orelse)
         return self._condition(command.condition) + sum(map(self.of, operations))
+
+    def etcd_txn(self, command: EtcdTxn) -> int:
+        """Return the cost of a transaction of etcd's API: its comparisons and its dearer branch."""
+        cost = len(command.compares) // CLAUSES_A_COST
+        for compare in command.compares:
+            if compare.range_end:
+                cost += self._wide
+        return cost + max(1, sum(map(self.of, command.success)), sum(map(self.of, command.failure)))
+
+    def etcd_delete(self, command: EtcdDelete) -> int:
+        return self._wide if command.range_end else 1
 
     def update(self, command: Update) -> int:
         """Return the cost of an update, which grows with the size of the value."""
@@ -148,7 +168,7 @@ FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
 """Update actions that never make a value larger."""
 
 
-def takes_space(command: Command | Operation) -> bool:
+def takes_space(command: Command | Operation | EtcdOperation) -> bool:
     """Return whether a command can increase the amount of stored data."""
     takes = TRAITS[command.__class__].takes_space
     return takes if isinstance(takes, bool) else takes(command)
@@ -160,6 +180,10 @@ def _update_grows(command: Update) -> bool:
 
 def _txn_grows(command: Txn) -> bool:
     return any(map(takes_space, (*command.then, *command.orelse)))
+
+
+def _etcd_txn_grows(command: EtcdTxn) -> bool:
+    return any(map(takes_space, command.success + command.failure))
 
 
 def _is_set(command: GuardPrefix | SetInvariant) -> bool:
@@ -191,7 +215,7 @@ class Traits(NamedTuple):
     """The function that estimates the command's apply cost. None means the cost of a put."""
 
 
-TRAITS: dict[type[Command | Operation], Traits] = {
+TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     Request: Traits(takes_space=lambda it: takes_space(it.mutation)),
     Txn: Traits("txn", takes_space=_txn_grows, cost=EntryCosts.txn),
     Get: Traits(),
@@ -202,6 +226,12 @@ TRAITS: dict[type[Command | Operation], Traits] = {
     DetachingUpdate: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
     Delete: Traits("delete"),
     DeleteRange: Traits("delete", cost=EntryCosts.delete_range),
+    EtcdPut: Traits(takes_space=True),
+    EtcdDelete: Traits(cost=EntryCosts.etcd_delete),
+    EtcdRange: Traits(),
+    EtcdTxn: Traits(takes_space=_etcd_txn_grows, cost=EntryCosts.etcd_txn),
+    EtcdLeaseGrant: Traits(takes_space=True),
+    Compact: Traits(),
     SetInvariant: Traits(takes_space=_is_set),
     GuardPrefix: Traits(takes_space=_is_set),
     LeaseGrant: Traits("grant", takes_space=True),

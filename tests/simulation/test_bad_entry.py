@@ -45,6 +45,7 @@ from kvraft.core.commands import (
     Update,
     Upgrade,
 )
+from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.offline import as_backup, stored_state
@@ -87,6 +88,11 @@ BAD = (
     SetLimits((Limit("leases", 1_000),)),
     NameCluster("bad"),
     Configure(1, tuple(map(Peer, "ABC"))),
+    EtcdPut(KEY, b""),
+    EtcdDelete(KEY),
+    EtcdTxn((), (EtcdPut(KEY, b""),)),
+    EtcdLeaseGrant(10_000, 77),
+    Compact(1),
 )
 """A command of each kind."""
 LIMIT = 5.0

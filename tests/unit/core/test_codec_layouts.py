@@ -55,6 +55,15 @@ from kvraft.core.commands import (
     encode_command,
 )
 from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.etcd_commands import (
+    Compact,
+    Compare,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+)
 from kvraft.core.limits import OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.results import (
     AcquireResult,
@@ -62,6 +71,7 @@ from kvraft.core.results import (
     CasResult,
     DeleteResult,
     Ending,
+    EtcdResult,
     GetResult,
     GuardResult,
     InvariantResult,
@@ -213,14 +223,34 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (GuardPrefix(b"p", lock=b"x"), "18", "01" + "010070" + "78"),
         (GuardPrefix(b"p", per_key=True), "18", "02" + "010070"),
         (GuardPrefix(b""), "18", "00" + "0000"),
+        (EtcdPut(b"k", b"v", 5, prev_kv=True), "1f", "04" + Q(5) + "01006b" + "0100000076"),
+        (EtcdPut(b"k", b"", ignore_value=True), "1f", "01" + Q(0) + "01006b" + "00000000"),
+        (EtcdDelete(b"a", b"b", prev_kv=True), "20", "01" + "010061" + "010062"),
+        (
+            EtcdTxn(
+                (Compare(b"a", Target.VERSION, Operator.GT, 7, b"b"),),
+                (EtcdRange(b"k", b"", 9),),
+                (EtcdTxn((), (EtcdDelete(b"k"),)),),
+            ),
+            "21",
+            "".join(
+                [
+                    "0100" + "0100" + "0100",  # the lengths of the three lists
+                    "02" + "05" + "010061" + "010062" + "03" + Q(7),
+                    "24" + Q(9) + "01006b" + "0000",
+                    "21" + "0000" + "0100" + "0000" + "20" + "00" + "01006b" + "0000",
+                ]
+            ),
+        ),
+        (EtcdLeaseGrant(7, 5), "22", "01" + Q(5) + Q(7)),
+        (Compact(7), "23", Q(7)),
     ],
 )
 def test_the_layout_of_a_command_stays(command, kind, body):
     raw = encode_command(command)
     size = (len(body) // 2).to_bytes(4, "little").hex()
-    version = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04", "1e": "05"}.get(
-        kind, "02"
-    )
+    since = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04"}
+    version = since.get(kind, "05" if kind >= "1e" else "02")
     assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
     assert decode_command(raw) == command
 
@@ -237,6 +267,7 @@ def test_the_layout_of_a_command_stays(command, kind, body):
         (MarkerResult(3, 4), "07", Q(3) + Q(4)),
         (UpgradeResult(3), "16", Q(3)),
         (LimitsResult(ApplyLimits(*range(LIMITS))), "17", "".join(map(Q, range(LIMITS)))),
+        (EtcdResult(7, 2, (1, 2)), "19", Q(7) + "02000000" + "0200" + "01000000" + "02000000"),
         (NameResult("shop"), "18", "04" + b"shop".hex()),
         (Refused(Reason.INVALID, "no"), "08", "07494e56414c4944" + "020000006e6f"),
         (UpdateResult(ENTRY, None), "09", "01" + ENTRY_HEX + "00"),

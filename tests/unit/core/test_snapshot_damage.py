@@ -77,7 +77,7 @@ from kvraft.core.snapshot import StateLoader
         ({"leases": leases((0, 1, 0, 0))}, "lease 0 is invalid.*after 0"),
         ({"leases": leases((1, 0, 0, 0))}, "lease 1 is invalid.*after 0"),
         ({"leases": leases((1, 1, -1, 0))}, "lease .* is invalid"),
-        ({"leases": leases((1, 1, 0, 2))}, "lease .* is invalid"),
+        ({"leases": leases((1, 1, 0, 3))}, "lease .* is invalid"),
         ({"leases": leases((1, 1, 0, 1), (2, 1, 0, 1))}, "key of TTL lease 1 is missing"),
         ({"keys": section(Section.KEYS, struct.pack("<q", -1))}, "KEYS claims to have -1 items"),
         ({"keys": section(Section.KEYS, bytes(9))}, "KEYS: found 1 unexpected bytes after the end"),

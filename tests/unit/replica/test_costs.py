@@ -37,6 +37,7 @@ from kvraft.core.commands import (
     encode_command,
 )
 from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.etcd_commands import EtcdOperation
 from kvraft.core.machine import StateMachine
 from kvraft.replica.batcher import OVERHEAD_BYTES
 from kvraft.replica.limits import ReplicaLimits
@@ -201,7 +202,7 @@ FREEING = [
 
 
 def test_every_command_has_a_row() -> None:
-    assert TRAITS.keys() == {*get_args(Command), *get_args(Operation)}
+    assert TRAITS.keys() == {*get_args(Command), *get_args(Operation), *get_args(EtcdOperation)}
 
 
 @pytest.mark.parametrize("command", GROWING, ids=repr)

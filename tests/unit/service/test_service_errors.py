@@ -24,6 +24,8 @@ REFUSALS = [
     (Reason.TOO_LARGE, StatusCode.INVALID_ARGUMENT),
     (Reason.TTL_OUT_OF_RANGE, StatusCode.INVALID_ARGUMENT),
     (Reason.TOO_MANY_ENTRIES, StatusCode.INVALID_ARGUMENT),
+    (Reason.DUPLICATE_KEY, StatusCode.INVALID_ARGUMENT),
+    (Reason.KEY_NOT_FOUND, StatusCode.NOT_FOUND),
     (Reason.LEASE_NOT_FOUND, StatusCode.NOT_FOUND),
     (Reason.MEMBER_UNKNOWN, StatusCode.NOT_FOUND),
     (Reason.MEMBER_SILENT, StatusCode.UNAVAILABLE),

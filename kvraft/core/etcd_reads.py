@@ -1,0 +1,153 @@
+"""Reads for etcd's API: ranges with their counts, and the parts of a reply that a result omits.
+
+These reads take the present keys and undo the later events. A reply to a command can therefore be
+completed on any node that has applied the command, as long as the history holds the events from the
+command on. That fails in only these cases:
+
+- The events of the command and of later commands exceed `history_bytes`. The command's own events
+  take at most half of that.
+- The command is older than both `history_revisions` and `history_ms`.
+- An `EtcdRange` names a past revision that left the history after the command checked it.
+
+A `Compact` command never affects a read that has begun, or the reply to an earlier command.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple, cast
+
+from sortedcontainers import SortedSet
+
+from kvraft.core.commands import Reason
+from kvraft.core.etcd_commands import EtcdOperation, EtcdRange, EtcdTxn, EtcdWrite, bounds
+from kvraft.core.history import History, Moment
+from kvraft.core.keyspace import Keyspace, Record
+from kvraft.core.limits import RANGE_READ_EVENTS
+from kvraft.core.results import EtcdResult, Refused
+
+Row = tuple[bytes, Record]
+"""A key and its record: value, create_revision, mod_revision, version and lease_id."""
+
+
+def refuse_revision(revision: int, history: History, present: int) -> Refused | None:
+    """Return an error if etcd's API cannot read at a revision. The revision 0 means the present."""
+    if revision > present:
+        return future(revision, present)
+    oldest = max(history.floor, history.compacted_revision)
+    if revision == 0 or revision >= (oldest if revision > 0 else history.floor):
+        return None
+    return Refused(Reason.COMPACTED, f"revision {revision} is compacted, the oldest is {oldest}")
+
+
+def future(revision: int, present: int) -> Refused:
+    return Refused(Reason.FUTURE, f"revision {revision} is above the store's revision {present}")
+
+
+# -- The operations that a command ran
+
+
+class Step(NamedTuple):
+    """One operation that a command ran."""
+
+    operation: EtcdOperation
+    outcome: int
+    """The operation's number in `EtcdResult.outcomes`."""
+    moment: Moment
+    """The state that the operation saw. For an `EtcdRange`, pass it to `RangeRead`."""
+    revision: int
+    """The store's revision just after the operation, which etcd reports in the inner header. For a
+    transaction, this is the revision before its operations.
+    """
+
+
+def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
+    """Yield the operations that ran, in order. Each transaction precedes its own operations."""
+    base = result.revision - (result.changed > 0)
+    events = 0
+    pending: list[EtcdOperation] = [command]
+    for outcome in result.outcomes:
+        operation = pending.pop()
+        moment = Moment(base, events)
+        if isinstance(operation, EtcdTxn):
+            pending += reversed(operation.success if outcome else operation.failure)
+        elif not isinstance(operation, EtcdRange):
+            events += outcome
+        elif operation.revision > 0:
+            moment = Moment(operation.revision)
+        yield Step(operation, outcome, moment, base + (events > 0))
+
+
+# -- Ranges
+
+
+class RangeRead:
+    """Reads a range at one moment, in ascending key order, through `State.read_range`.
+
+    Between two calls, the state may change or be replaced by a snapshot. The work is proportional
+    to the keys that are returned and the events since the moment, but not to the size of the range.
+    """
+
+    __slots__ = ("_before", "_end", "_gone", "_lost", "_seen", "_start", "count", "is_done")
+
+    def __init__(self, key: bytes, range_end: bytes, moment: Moment) -> None:
+        """`key` and `range_end` use etcd's notation. The state must have reached `moment`."""
+        self.count: int | None = None
+        """The number of keys in the whole range. It is known before any row is returned."""
+        self.is_done = False
+        """Whether all rows have been returned."""
+        self._start, self._end = bounds(key, range_end)  # the part that is still to be read
+        self._seen = moment  # the events up to here are reflected in the fields below
+        self._before: dict[bytes, Record | None] = {}  # the old records of changed keys
+        self._gone: SortedSet | None = None  # the keys that were deleted since the moment
+        self._lost = 0  # deletions minus creations since the moment
+
+    def read(self, history: History, live: Keyspace, present: int, limit: int) -> list[Row] | None:
+        """Return the next rows. See `State.read_range`."""
+        assert self._seen.revision <= present, "the state has not reached the moment"
+        if self.is_done:
+            return []
+        if self._seen.revision < present and not self._is_unchanged_key(live):
+            if self._seen.revision < history.compacted_revision:
+                return None
+            self._undo(history, present)
+            if self._seen.revision < present:
+                return []
+        if self.count is None:
+            self.count = live.count(self._start, self._end) + self._lost
+        return self._rows(live, limit) if limit else []
+
+    def _is_unchanged_key(self, live: Keyspace) -> bool:
+        """Return whether the range is one existing key that no unseen event has changed."""
+        record = live.get(self._start)
+        is_old = record is not None and record[2] <= self._seen.revision
+        return is_old and self._end == self._start + b"\0"
+
+    def _undo(self, history: History, present: int) -> None:
+        """Take note of some further events."""
+        start, end, before = self._start, self._end, self._before
+        events, last = history.since(self._seen, RANGE_READ_EVENTS)
+        gone = []
+        for key, old, new in events:
+            if start <= key and (end is None or key < end):
+                self._lost += (new is None) - (old is None)
+                if before.setdefault(key, old) is not None and new is None:
+                    gone.append(key)
+        if gone:
+            self._gone = self._gone or SortedSet()
+            self._gone.update(gone)
+        self._seen = Moment(present if last is None else last)
+
+    def _rows(self, live: Keyspace, limit: int) -> list[Row]:
+        keys = list(islice(live.between(self._start, self._end), limit + 1))
+        if self._gone:
+            keys += islice(self._gone.irange(self._start), limit + 1)
+            keys = sorted(dict.fromkeys(keys))[: limit + 1]
+        if len(keys) > limit:
+            self._start = keys.pop()
+        else:
+            self.is_done = True
+        before, get = self._before, live.get
+        if not before:
+            return cast("list[Row]", list(zip(keys, map(get, keys), strict=True)))
+        found = [(key, before[key] if key in before else get(key)) for key in keys]
+        return [(key, record) for key, record in found if record is not None]
