@@ -1,9 +1,9 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks interop containers versions lint coverage chaos calls bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint coverage chaos calls bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
-IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/containers
+IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/compat --ignore tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
 help: ## list the targets
@@ -54,6 +54,10 @@ frameworks: ## test the integrations against real web servers, PostgreSQL and wo
 interop: ## test real nodes with the gRPC libraries of Python, Go, Node.js and Java, grpcurl, nginx and released clients
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q tests/interop
+
+compat: ## test etcd's API beside a real etcd, and with etcdctl, etcd's client libraries, Kubernetes and Patroni
+	@scripts/bootstrap.sh dev
+	@$(BIN)/pytest -v -s tests/compat
 
 containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_TEST_KUBE_CONTEXT is set
 	@scripts/bootstrap.sh dev

@@ -1,0 +1,70 @@
+"""The tests of `make compat`, which run programs written for etcd against kvraft."""
+
+import os
+from contextlib import ExitStack
+from functools import cache
+from pathlib import Path
+
+import pytest
+from compat import clusters, tools
+
+TIMEOUT_S = 1200
+"""The first test that needs a program also installs or compiles it."""
+
+
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.path.is_relative_to(tools.HERE):
+            item.add_marker(pytest.mark.timeout(TIMEOUT_S))
+
+
+@pytest.fixture(scope="session")
+def etcd() -> Path:
+    return tools.etcd_program("etcd")
+
+
+@pytest.fixture(scope="session")
+def etcdctl() -> Path:
+    return tools.etcd_program("etcdctl")
+
+
+@pytest.fixture(scope="session")
+def build_go(tmp_path_factory):
+    """Return a function that compiles a Go package of this directory, such as `./failover`."""
+    return cache(lambda package: tools.build_go(package, tmp_path_factory.mktemp("go") / "program"))
+
+
+@pytest.fixture(scope="session")
+def new_cluster(request, tmp_path_factory):
+    """Return a function that describes a cluster of "kvraft" or "etcd", which `with` starts.
+
+    With KVRAFT_TEST_STORE=etcd, etcd replaces kvraft. That setting checks the tests themselves.
+    """
+
+    def describe(store, size=3, options=()):
+        folder = tmp_path_factory.mktemp(store)
+        if "etcd" in (store, os.environ.get("KVRAFT_TEST_STORE")):
+            return clusters.etcd_cluster(request.getfixturevalue("etcd"), folder, size, options)
+        return clusters.kvraft_cluster(folder, size, options)
+
+    return describe
+
+
+@pytest.fixture
+def start_cluster(new_cluster):
+    """Return a function like `new_cluster`, whose clusters run until the end of the test."""
+    with ExitStack() as stack:
+        yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
+
+
+@pytest.fixture(params=["steady", "leader-killed"])
+def store(request, start_cluster):
+    """A kvraft cluster. In the second case, its leader is killed every 10 seconds."""
+    cluster = start_cluster("kvraft")
+    if request.param == "steady":
+        yield cluster
+        return
+    with clusters.leaders_killed(cluster, every_s=10) as kills:
+        yield cluster
+    print(f"leaders killed: {len(kills)}")
+    assert len(kills) >= 2
