@@ -80,13 +80,13 @@ Send = Callable[[T], Awaitable[None]]
 def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
     """Call `start` with a callback, and return a future for the value passed to the callback."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-
-    def done(outcome: T) -> None:
-        if not future.done():  # the client may have cancelled the call
-            future.set_result(outcome)
-
-    start(done)
+    start(partial(_settle, future))
     return future
+
+
+def _settle(future: "asyncio.Future[T]", outcome: T) -> None:
+    if not future.done():  # the client may have cancelled the call
+        future.set_result(outcome)
 
 
 async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
@@ -115,9 +115,11 @@ class Calls:
     def submit(
         self, context: RequestContext, command: Command
     ) -> "asyncio.Future[Answer | Denied]":
-        """Submit a command; cancelling the future does not stop the command."""
-        future: asyncio.Future[Answer | Denied]
-        future = future_of(partial(self.gateway.submit, context, command))
+        """Submit a command; cancelling the future stops only its retries."""
+        future: asyncio.Future[Answer | Denied] = asyncio.get_running_loop().create_future()
+        pending = self.gateway.submit(context, command, partial(_settle, future))
+        if pending is not None:
+            future.add_done_callback(lambda _: pending.cancel())
         request = CURRENT.get()
         if request is not None:
             request.answer = future

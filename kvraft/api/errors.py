@@ -233,7 +233,9 @@ def status_of(
 ) -> error_pb2.ErrorStatus:
     """Return an error as a protobuf message, for a pipeline reply or a gRPC trailer."""
     reason, metadata = details_of(error, endpoints)
+    code, message, _ = wording or wording_of(error)
+    if error.message not in message:  # another protocol's text hides the cause
+        metadata["message"] = error.message
     info = error_pb2.ErrorInfo(reason=reason.value, domain=DOMAIN, metadata=metadata)
     packed = AnyMessage(type_url=ERROR_INFO_URL, value=info.SerializeToString())
-    code, message, _ = wording or wording_of(error)
     return error_pb2.ErrorStatus(code=code, message=message, details=[packed])

@@ -20,6 +20,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.retries import Cancellable, Retries
 from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
@@ -33,6 +34,7 @@ class Gateway:
 
     def __init__(self, node: Node, limits: ServiceLimits) -> None:
         self._node = node
+        self._barriers: Node | Retries = node
         self._limits = limits
         self.now = node.now
         self.endpoints = node.endpoints
@@ -56,9 +58,13 @@ class Gateway:
             raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
         return RequestContext(caller, cluster, self.now(), timeout, metadata)
 
-    def submit(self, context: RequestContext, command: Command, done: Done) -> None:
-        """Replicate and apply a command, then call `done` with the result."""
+    def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
+        """Replicate and apply a command, then call `done` with the result.
+
+        A gateway that retries returns a handle, which the caller cancels if its client goes away.
+        """
         self._node.submit(command, context.deadline(self._limits), done)
+        return None
 
     def read(
         self,
@@ -84,7 +90,7 @@ class Gateway:
                 self._confirmed_at = asked_at
             done(partial(self._state, options, denied))
 
-        self._node.read_barrier(deadline, confirmed, reads)
+        self._barriers.read_barrier(deadline, confirmed, reads)
 
     async def view(
         self,

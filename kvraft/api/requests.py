@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol
+from urllib.parse import unquote_to_bytes
 
 from google.protobuf.descriptor import EnumDescriptor
 
@@ -174,6 +175,18 @@ def identity_of(given: kv_pb2.Identity) -> RequestId:
             return KeyRequestId(given.idempotency_key)
         case _:
             raise invalid("identity: either `session` or `idempotency_key` must be set")
+
+
+def fences_in(text: str, header: str) -> tuple[Fence, ...]:
+    """Parse a header's comma-separated LOCK=TOKEN pairs, whose lock names are percent-encoded."""
+    fences = []
+    for fence in text.split(","):
+        lock, _, token = fence.strip().rpartition("=")
+        if not lock or not (token.isascii() and token.isdigit()) or len(token) > 18:
+            raise invalid(f"{header}: must have the form LOCK=TOKEN, got {fence.strip()!r}")
+        name = unquote_to_bytes(lock.encode("latin-1", "backslashreplace"))
+        fences.append(Fence(name, int(token)))
+    return tuple(fences)
 
 
 def identified(

@@ -12,6 +12,7 @@ from kvraft.api.limits import ServiceLimits
 from kvraft.api.requests import Unreadable
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
+from kvraft.replica.retries import Cancellable
 
 
 class CallCounter:
@@ -67,6 +68,7 @@ class DataCall:
         "_method",
         "_on_ready",
         "_outcome",
+        "_pending",
         "_response",
         "_statistics",
         "_work",
@@ -78,6 +80,7 @@ class DataCall:
         self._end = UNANSWERED
         self._work: UnaryCall[Any] | None = None
         self._outcome: Any = None
+        self._pending: Cancellable | None = None
         self._response: Any = None
 
     def start(self, request: Any, context: RequestContext) -> None:
@@ -88,7 +91,7 @@ class DataCall:
             method.counter.admit(request)
             self._work = work = method.describe(request)
             if isinstance(work, CommandCall):
-                method.gateway.submit(context, work.command, self._finish)
+                self._pending = method.gateway.submit(context, work.command, self._finish)
             else:
                 method.gateway.read(context, work.options, self._finish)
         except CallError as error:
@@ -126,12 +129,14 @@ class DataCall:
         return 0 if self._response is None else int(self._response.ByteSize())
 
     def close(self) -> None:
-        """Record the end of the call. Closing the call does not stop a submitted write."""
+        """Record the end of the call. Closing the call does not stop a write in flight."""
         method = self._method
+        if self._outcome is None and self._pending is not None:
+            self._pending.cancel()
         method.counter.count -= 1
         index = log_index(self._outcome) if isinstance(self._work, CommandCall) else None
         method.traffic.finished(self._statistics, self._began, self._end, index)
-        self._work = self._outcome = self._response = None
+        self._work = self._outcome = self._response = self._pending = None
 
 
 def counted(

@@ -12,6 +12,7 @@ from kvraft.replica.contention import Contention
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import BarrierDone, Denied, Done
 from kvraft.replica.reports import PeerReport
+from kvraft.replica.retries import Retries
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -84,6 +85,8 @@ class Node(Protocol):
     """The name of the leader, or None if this node knows no leader."""
     watches: WatchHub
     locks: LockHub
+    retries: Retries
+    """Submits and reads like this node, but waits for a leader and repeats failed attempts."""
     contention: Contention
     timings: Timings
 
@@ -106,6 +109,10 @@ class Node(Protocol):
 
     def cut_off_ms(self) -> int:
         """Return the time since this node last reached a quorum, including any downtime."""
+        ...
+
+    def is_leaderless(self) -> bool:
+        """Return whether this node has had no working leader for longer than a failover takes."""
         ...
 
     def endpoints(self) -> Mapping[str, str]:

@@ -77,6 +77,20 @@ class ReplicaLimits:
     """Time that a follower waits for a former leader to respond to forwarded commands. The follower
     then reports their outcome as UNKNOWN.
     """
+    retry_requests: int = 20_000
+    """Maximum number of writes of etcd clients, and separately of their reads, that wait on a node
+    for a leader or for room in the leader's queue. `queue_bytes` limits their total size.
+    """
+    node_sessions: int = 16
+    """Maximum number of sessions that a node holds for the writes of etcd clients. Each session
+    allows `session_window` concurrent writes.
+    """
+    node_session_idle_ms: int = 60_000
+    """Idle time after which a node closes a session that it holds for etcd clients."""
+    leaderless_ms: int = 3_000
+    """Time without a quorum after which a node fails the calls of etcd clients that require a
+    leader (`hasleader`). An ordinary failover is shorter. The node measures it in steps of 1 s.
+    """
     small_answer_bytes: int = 512
     """Maximum size of a response to a forwarded command that bypasses flow control. The connection
     from the leader to a follower can buffer 10,000 responses of this size.

@@ -33,7 +33,14 @@ from kvraft.core.commands import (
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LimitsResult, MarkerResult, MemberResult, NameResult, UpgradeResult
+from kvraft.core.results import (
+    LimitsResult,
+    MarkerResult,
+    MemberResult,
+    NameResult,
+    Refused,
+    UpgradeResult,
+)
 from kvraft.core.validation import validate
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Problem
@@ -74,6 +81,7 @@ from kvraft.replica.outcomes import (
 )
 from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
+from kvraft.replica.retries import Retries
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.space import Admission
 from kvraft.replica.timings import Timings
@@ -227,7 +235,8 @@ class Replica:
         self._election_ms = election_ms
         self._host_problems, self._make_room = host_problems, make_room
         self.timings = Timings(environment.now)
-        self._majority_at = environment.now() - idle_s
+        self._started_at = environment.now()
+        self._majority_at = self._started_at - idle_s
         """Time of the last contact with a quorum. At startup, the last disk write is used."""
         self.leader: str | None = None
         self._leader_lost_at = -inf
@@ -246,6 +255,7 @@ class Replica:
         self.admission = Admission(self._request_limits, limits)
         self.watches = WatchHub(environment, limits, lambda: self.machine)
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit)
+        self.retries = Retries(self, limits, validate=self._validate, wake=environment.wake)
         self.contention = Contention()
         first_id = int(environment.random() * (1 << 53)) << 10
         self._throttle = Throttle(consensus, limits, self.now)
@@ -330,6 +340,20 @@ class Replica:
                 self.leader, command, now=self.now(), deadline=deadline, done=done
             )
 
+    def follow_up(self, command: Command, deadline: float, done: Done) -> None:
+        """Submit a valid command that completes an earlier request, even during a shutdown."""
+        if not self._stopping:
+            self.submit(command, deadline, done)
+        elif self.consensus.role is Role.LEADER:
+            self._enqueue(command, deadline, done)
+            self._has_accepted = False
+        elif self.leader is None:
+            done(self._no_quorum("no leader is known"))
+        else:
+            self._forwarder.forward(
+                self.leader, command, now=self.now(), deadline=deadline, done=done
+            )
+
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         denied = None if self._has_accepted else self._denied()
         if denied is not None:
@@ -399,6 +423,14 @@ class Replica:
 
     def cut_off_ms(self) -> int:
         return max(round((self.now() - self._majority_at) * 1000), 0)
+
+    def is_leaderless(self) -> bool:
+        since = max(self._majority_at, self._started_at)
+        is_long = (self.now() - since) * 1000 >= self._limits.leaderless_ms
+        return is_long and not self.quorum_reachable()
+
+    def upgrades_soon(self) -> bool:
+        return not waits_for(self.consensus, self.machine, NEWEST_VERSION)
 
     def endpoints(self) -> Mapping[str, str]:
         return {name: hello.endpoint for name, hello in self.consensus.known_peers().items()}
@@ -482,6 +514,8 @@ class Replica:
         """Propose queued commands, start read barriers, and serve watches, locks and snapshots."""
         now = self.now()
         self._has_accepted = False
+        if now >= self.retries.due_at:
+            self.retries.tick(now)
         if self._leading:
             self._leading.propose(self._batcher, self.machine, now)
         if self._readers.waiting:
@@ -520,11 +554,12 @@ class Replica:
         """Reject new requests during shutdown, so that the requests in flight can finish."""
         self._stopping, self._has_accepted = True, False
         self._throttle.stop()
+        self.retries.drain(self._shutting_down())
 
     @property
     def idle(self) -> bool:
-        """Whether no command is queued, in flight or forwarded."""
-        return self._batcher.idle and self._forwarder.idle
+        """Whether no command is queued, in flight or forwarded, or waits for a retry."""
+        return self._batcher.idle and self._forwarder.idle and self.retries.idle
 
     def counters(self) -> Mapping[str, int]:
         seen = self.contention
@@ -598,6 +633,7 @@ class Replica:
         self._leading, self.leader = self._build_leader_state(self.now()), self.name
         # Enforce the members' memory limits now, instead of at the next periodic check.
         self._update_limits()
+        self.retries.on_leader()
         self._environment.wake()
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
@@ -606,6 +642,8 @@ class Replica:
         self.leader, self._leading, self._has_accepted = leader, None, False
         if leader is None:
             self._leader_lost_at = now
+        else:
+            self.retries.on_leader()
         self._forwarder.on_following(leader, now)
         if led:
             led.upgrades.stop()
@@ -658,8 +696,7 @@ class Replica:
 
     def _denied_locally(self) -> Denied | None:
         if self._stopping:
-            text = f"{self.name} is shutting down"
-            return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
+            return self._shutting_down()
         if not self.machine.cluster_id:
             return self._no_quorum(f"{self.name} is waiting for its cluster to be bootstrapped")
         return None
@@ -712,6 +749,13 @@ class Replica:
         elif not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._has_accepted = True
             self._environment.wake()
+
+    def _validate(self, command: Command) -> Refused | None:
+        return validate(command, self._request_limits)
+
+    def _shutting_down(self) -> Denied:
+        text = f"{self.name} is shutting down"
+        return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
 
     def _no_quorum(self, text: str) -> Denied:
         limits = self._limits

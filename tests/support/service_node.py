@@ -18,6 +18,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
 from kvraft.replica.reports import PeerReport
+from kvraft.replica.retries import Retries
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -72,6 +73,9 @@ class ScriptedNode:
         self.clock: Callable[[], float] | None = None
         self.watches = WatchHub(self, ReplicaLimits(), lambda: self.machine)
         self.locks = LockHub(self, ReplicaLimits(), lambda: self.machine, self.submit)
+        self.retries = Retries(
+            self, ReplicaLimits(), validate=lambda it: validate(it, self.requests), wake=self.wake
+        )
         self.contention = Contention()
         self.timings = Timings(self.now)
 
@@ -91,7 +95,7 @@ class ScriptedNode:
     # -- what the hub asks of a node's driver
 
     def wake(self) -> None:
-        if self.watches or self.locks.is_busy:
+        if self.watches or self.locks.is_busy or self.retries.writes.waiting:
             asyncio.get_running_loop().call_soon(self.tick)
 
     def wake_in(self, seconds: float) -> None:
@@ -100,6 +104,7 @@ class ScriptedNode:
     def tick(self) -> None:
         self.watches.tick(self.now(), is_led=self.leader is not None)
         self.locks.tick(self.now(), is_led=self.leader is not None)
+        self.retries.tick(self.now())
 
     # -- Node
 
@@ -116,6 +121,9 @@ class ScriptedNode:
             done(self.script.pop(0))
             return
         self._when_released(command, lambda: done(self.apply(command)))
+
+    def follow_up(self, command: Command, deadline: float, done: Done) -> None:
+        self.submit(command, deadline, done)
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         self.barriers += [deadline] * reads
@@ -182,6 +190,12 @@ class ScriptedNode:
 
     def cut_off_ms(self) -> int:
         return 0 if self.reachable else 9_000
+
+    def is_leaderless(self) -> bool:
+        return not self.reachable
+
+    def upgrades_soon(self) -> bool:
+        return False
 
     def endpoints(self) -> Mapping[str, str]:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}

@@ -1,5 +1,12 @@
-"""Errors in etcd's words. etcd clients tell errors apart by their exact code and text."""
+"""Errors in etcd's words. etcd clients tell errors apart by their exact code and text.
 
+The wording also decides whether a write is applied twice. Go's client sends a write again after
+DEADLINE_EXCEEDED, CANCELLED or `NO_CONNECTION`. So the first two are never used, and the third only
+for a write that has not been applied and never will be.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from kvraft.api.errors import STATUS, CallError, StatusCode, Wording
@@ -9,6 +16,11 @@ from kvraft.core.commands import Outcome, Reason
 def etcd_wording(code: StatusCode, text: str) -> Wording:
     """Return one of etcd's own errors. It has no details, which Go's `errors.Is` would compare."""
     return Wording(code, f"etcdserver: {text}", has_details=False)
+
+
+def _detailed(code: StatusCode, text: str) -> Wording:
+    """Return one of etcd's errors whose text hides the cause, so that the details must name it."""
+    return etcd_wording(code, text)._replace(has_details=True)
 
 
 class EtcdError(CallError):
@@ -25,23 +37,77 @@ def unimplemented(why: str) -> EtcdError:
 
 
 TIMED_OUT: Final = etcd_wording(StatusCode.UNAVAILABLE, "request timed out")
-_BY_REASON: Final = {
-    Reason.DEADLINE: TIMED_OUT,
+MAYBE_APPLIED: Final = etcd_wording(
+    StatusCode.UNAVAILABLE, "request timed out, possibly due to previous leader failure"
+)
+NO_LEADER: Final = etcd_wording(StatusCode.UNAVAILABLE, "no leader")
+STOPPED: Final = etcd_wording(StatusCode.UNAVAILABLE, "server stopped")
+NO_CONNECTION: Final = Wording(StatusCode.UNAVAILABLE, "there is no connection available")
+_TOO_LARGE: Final = _detailed(StatusCode.INVALID_ARGUMENT, "request is too large")
+_TOO_MANY: Final = _detailed(StatusCode.RESOURCE_EXHAUSTED, "too many requests")
+_DENIED: Final = _detailed(StatusCode.PERMISSION_DENIED, "permission denied")
+_UNSERVED: Final = (Reason.NO_QUORUM, Reason.NOT_LEADER, Reason.SHUTTING_DOWN)
+
+_BY_REASON: Final[Mapping[Reason, Wording]] = {
+    Reason.TOO_LARGE: _TOO_LARGE,
+    Reason.TOO_MANY_ENTRIES: _TOO_LARGE,
+    Reason.DUPLICATE_KEY: etcd_wording(
+        StatusCode.INVALID_ARGUMENT, "duplicate key given in txn request"
+    ),
+    Reason.KEY_NOT_FOUND: etcd_wording(StatusCode.INVALID_ARGUMENT, "key not found"),
     Reason.COMPACTED: etcd_wording(
         StatusCode.OUT_OF_RANGE, "mvcc: required revision has been compacted"
     ),
     Reason.FUTURE: etcd_wording(
         StatusCode.OUT_OF_RANGE, "mvcc: required revision is a future revision"
     ),
+    Reason.TTL_OUT_OF_RANGE: _detailed(StatusCode.OUT_OF_RANGE, "too large lease TTL"),
     Reason.LEASE_NOT_FOUND: etcd_wording(StatusCode.NOT_FOUND, "requested lease not found"),
     Reason.LEASE_EXISTS: etcd_wording(StatusCode.FAILED_PRECONDITION, "lease already exists"),
+    Reason.NO_SPACE: _detailed(StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+    Reason.OVERLOAD: _TOO_MANY,
+    Reason.TOO_MANY_GUARDS: _TOO_MANY,
+    Reason.TOO_MANY_INVARIANTS: _TOO_MANY,
+    Reason.TOO_MANY_LEASES: _TOO_MANY,
+    Reason.TOO_MANY_LOCKS: _TOO_MANY,
+    Reason.TOO_MANY_SESSIONS: _TOO_MANY,
+    Reason.TOO_MANY_WAITERS: _TOO_MANY,
+    Reason.FENCE_REQUIRED: _DENIED,
+    Reason.INVARIANT: _DENIED,
+    Reason.MEMBER_UNKNOWN: etcd_wording(StatusCode.NOT_FOUND, "member not found"),
+    Reason.MEMBER_SILENT: _detailed(
+        StatusCode.FAILED_PRECONDITION, "re-configuration failed due to not enough started members"
+    ),
+    Reason.CORRUPT: _detailed(StatusCode.DATA_LOSS, "corrupt cluster"),
+    Reason.DEADLINE: TIMED_OUT,
+    Reason.UNKNOWN_RESULT: MAYBE_APPLIED,
+    **dict.fromkeys(_UNSERVED, NO_LEADER),
 }
+"""The reasons that etcd has words for. The others keep kvraft's code and text."""
+_OF_WRITES: Final = {**_BY_REASON, **dict.fromkeys(_UNSERVED, NO_CONNECTION)}
+_OF_STREAMS: Final = {
+    **_BY_REASON,
+    **dict.fromkeys(_UNSERVED, STOPPED),
+    Reason.OVERLOAD: _TOO_MANY._replace(code=StatusCode.UNAVAILABLE),
+}
+"""Clients resume a watch after UNAVAILABLE, but close it after `NO_LEADER` or any other code."""
+_WRITES: Final = frozenset(
+    {"KV/Put", "KV/DeleteRange", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseRevoke"}
+)
+"""The methods that submit one command. After it was applied, their errors must be UNKNOWN."""
 
 
-def wording_of(error: CallError) -> Wording:
+def wording_of(error: CallError, table: Mapping[Reason, Wording] = _BY_REASON) -> Wording:
     """Return the code and the text with which the etcd API reports an error."""
     if isinstance(error, EtcdError):
         return error.wording
     if error.outcome is Outcome.UNKNOWN:
-        return TIMED_OUT
-    return _BY_REASON.get(error.reason) or Wording(STATUS[error.reason], error.message)
+        return MAYBE_APPLIED
+    return table.get(error.reason) or Wording(STATUS[error.reason], f"kvraft: {error.message}")
+
+
+def wording_for(method: str, *, is_stream: bool) -> Callable[[CallError], Wording]:
+    """Return the function that words the errors of a method, which is named like "KV/Put"."""
+    if is_stream:
+        return partial(wording_of, table=_OF_STREAMS)
+    return partial(wording_of, table=_OF_WRITES) if method in _WRITES else wording_of

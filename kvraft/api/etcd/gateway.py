@@ -1,13 +1,119 @@
-"""The gateway through which the etcd API's handlers read and write."""
+"""The gateway through which the etcd API's handlers read and write.
 
-from typing import Final
+etcd clients do not retry writes, so the node does: a call waits for a leader, and a write is
+applied exactly once across a failover. The gateway also acts on the client's metadata.
+"""
 
-from kvraft.api.gateway import Gateway
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, invalid, require
+from kvraft.api.etcd.errors import NO_LEADER, EtcdError
+from kvraft.api.gateway import Gateway, GetState
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.requests import LINEARIZABLE, ReadOptions, fences_in
+from kvraft.api.services import Handler
+from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Request
+from kvraft.core.limits import RequestLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.validation import fences_refusal, shown
+from kvraft.replica.interface import Node
+from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
 FENCE_KEY: Final = "kvraft-fence"
 METADATA_KEYS: Final = (HAS_LEADER_KEY, FENCE_KEY)
+FENCED_METHODS: Final = ("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn")
+"""The methods that check fencing tokens. All other methods reject a call that has one."""
+
+
+def requires_leader(context: RequestContext) -> bool:
+    """Return whether the client wants its call to fail while there is no leader."""
+    return (HAS_LEADER_KEY, "true") in context.metadata
 
 
 class EtcdGateway(Gateway):
-    """The gateway of the etcd API."""
+    """The gateway of the etcd API.
+
+    Each `submit` and `read` checks the metadata in its context. A handler that reads after its
+    write was applied must therefore pass a context without metadata.
+    """
+
+    def __init__(
+        self, node: Node, limits: ServiceLimits, requests: RequestLimits, *, takes_fences: bool
+    ) -> None:
+        super().__init__(node, limits)
+        self._barriers = self._retries = node.retries
+        self._requests, self._takes_fences = requests, takes_fences
+
+    def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable:
+        """Apply a command at most once. `Retries.submit` describes the possible outcomes."""
+        if context.metadata and (fences := self._admit(context)):
+            assert isinstance(command, Mutation), "only writes of keys take fences"
+            command = Request(command, fences=fences)
+        return self._retries.submit(command, context.deadline(self._limits), done)
+
+    def read(
+        self,
+        context: RequestContext,
+        options: ReadOptions,
+        done: Callable[[GetState], None],
+        reads: int = 1,
+    ) -> None:
+        """Start a read. A read with fences is linearizable, because a lagging node may not know yet
+        that a lock has a new holder.
+        """
+        if context.metadata and (fences := self._admit(context)):
+            state = partial(self._fenced_state, options, fences)
+            Gateway.read(self, context, LINEARIZABLE, lambda get: done(partial(state, get)), reads)
+        else:
+            Gateway.read(self, context, options, done, reads)
+
+    def admitting(self, handler: Handler) -> Handler:
+        """Wrap a handler so that the call's metadata is checked, whatever the handler does."""
+
+        async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
+            self._admit(context)
+            try:
+                return await handler(request, context, *send)
+            except CallError as error:
+                is_certain = error.outcome is Outcome.NOT_APPLIED
+                if is_certain and error.reason is Reason.NO_QUORUM and requires_leader(context):
+                    raise _no_leader() from None
+                raise
+
+        return handle
+
+    def stop(self, reason: CallError) -> None:
+        """Fail the calls that still wait for a leader, because the node is about to exit."""
+        self._retries.stop(Denied(reason.reason, reason.outcome, reason.fact))
+
+    def _admit(self, context: RequestContext) -> tuple[Fence, ...]:
+        """Return a call's fencing tokens; raise CallError if its metadata forbids the call."""
+        texts = [text for key, text in context.metadata if key == FENCE_KEY]
+        fences = fences_in(",".join(texts), FENCE_KEY) if texts else ()
+        if fences and not self._takes_fences:
+            methods = ", ".join(name.partition("/")[2] for name in FENCED_METHODS)
+            raise invalid(f"{FENCE_KEY}: this method cannot check fences; only {methods} can")
+        if fences:
+            require(fences_refusal(fences, self._requests))
+        if requires_leader(context) and self._node.is_leaderless():
+            raise _no_leader()
+        return fences
+
+    def _fenced_state(
+        self, options: ReadOptions, fences: tuple[Fence, ...], confirmed: GetState
+    ) -> StateMachine:
+        machine = confirmed()
+        for fence in fences:
+            if not machine.holds(fence.lock, fence.token):
+                text = f"token {fence.token} of lock {shown(fence.lock)} is not valid"
+                raise CallError(Reason.STALE_FENCE, Outcome.NOT_APPLIED, text)
+        return self._state(options, None)
+
+
+def _no_leader() -> EtcdError:
+    return EtcdError(NO_LEADER, Reason.NO_QUORUM)

@@ -4,13 +4,13 @@ from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor
 
-from kvraft.api.calls import Calls
+from kvraft.api.calls import Answering, Calls
 from kvraft.api.errors import CallError
 from kvraft.api.etcd.auth import AuthService
 from kvraft.api.etcd.cluster import ClusterService
 from kvraft.api.etcd.elections import ElectionService
-from kvraft.api.etcd.errors import unimplemented, wording_of
-from kvraft.api.etcd.gateway import METADATA_KEYS, EtcdGateway
+from kvraft.api.etcd.errors import unimplemented, wording_for
+from kvraft.api.etcd.gateway import FENCED_METHODS, METADATA_KEYS, EtcdGateway
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.keys import KeyValueService
 from kvraft.api.etcd.leases import LeaseService
@@ -36,8 +36,10 @@ class EtcdServices:
 
     def __init__(self, services: Services, node: Node) -> None:
         self._services = services
-        self._gateway = EtcdGateway(node, services.limits)
-        calls = Calls(self._gateway, services.calls.requests, services.limits, services.buffers)
+        limits, requests = services.limits, services.calls.requests
+        self._gateway = EtcdGateway(node, limits, requests, takes_fences=True)
+        self._unfenced = EtcdGateway(node, limits, requests, takes_fences=False)
+        calls = Calls(self._gateway, requests, limits, services.buffers)
         headers = Headers(node)
 
         keys = KeyValueService(calls, headers)
@@ -70,15 +72,19 @@ class EtcdServices:
     def _method(self, descriptor: MethodDescriptor, service: object) -> Method:
         name = f"{descriptor.containing_service.name}/{descriptor.name}"
         handler = getattr(service, descriptor.name, None) or _missing(name)
-        method = self._services.method(descriptor, service, handler, self._gateway)
-        method.wording, method.metadata_keys = wording_of, METADATA_KEYS
+        gateway = self._gateway if name in FENCED_METHODS else self._unfenced
+        if not isinstance(handler, Answering):
+            handler = gateway.admitting(handler)
+        method = self._services.method(descriptor, service, handler, gateway)
+        method.wording = wording_for(name, is_stream=method.streams_responses)
+        method.metadata_keys = METADATA_KEYS
         if not method.streams_responses:
             self._services.traffic.add(method.request, f"etcd.{name}")
         return method
 
     def stop(self, reason: CallError) -> None:
         """End the streams and the waiting calls, because the node is shutting down."""
-        del reason
+        self._gateway.stop(reason)
 
 
 def _missing(name: str) -> Handler:

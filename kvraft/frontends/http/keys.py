@@ -7,6 +7,7 @@ from math import ceil
 from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
+from kvraft.api.requests import fences_in
 from kvraft.core.keyspace import prefix_end
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
@@ -131,11 +132,8 @@ def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteReque
     if once is not None:
         mutation.identity.idempotency_key = once
     fences = request.headers.get("kvraft-fence")
-    for fence in () if fences is None else fences.split(","):
-        lock, _, token = fence.strip().rpartition("=")
-        if not lock or not (token.isascii() and token.isdigit()) or len(token) > 18:
-            raise invalid(f"Kvraft-Fence: must have the form LOCK=TOKEN, got {fence.strip()!r}")
-        mutation.fences.add(lock=unquote_to_bytes(lock.encode("latin-1")), token=int(token))
+    for fence in () if fences is None else fences_in(fences, "Kvraft-Fence"):
+        mutation.fences.add(lock=fence.lock, token=fence.token)
 
 
 # -- Responses

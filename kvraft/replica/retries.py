@@ -1,0 +1,336 @@
+"""Retries on behalf of clients that do not retry: requests outlast elections and overload.
+
+Each attempt of a write has a new request ID. If an attempt's outcome is unknown, an outcome query
+(`Resolve`) either finds the attempt's result or ensures that the attempt is never applied. Only
+then is the write sent again, so it is applied at most once.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final, Protocol
+
+from kvraft.core.commands import (
+    Command,
+    LeaseKeepAlive,
+    Mutation,
+    Outcome,
+    Reason,
+    Request,
+    Resolve,
+    SessionRequestId,
+    encode_command,
+)
+from kvraft.core.results import Refused, Replayed, Resolved
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.retry_queue import Retried, RetryQueue
+from kvraft.replica.sessions import SessionPool, Submitter
+
+TEMPORARY: Final = frozenset(
+    {
+        Reason.NO_QUORUM,
+        Reason.NOT_LEADER,
+        Reason.OVERLOAD,
+        Reason.SHUTTING_DOWN,  # of the leader, which is about to transfer leadership
+        Reason.UNKNOWN_RESULT,
+    }
+)
+"""The errors that a later attempt may not get."""
+SESSION_POLL_S: Final = 1.0
+"""Interval at which a node with open sessions looks for idle ones."""
+
+
+class Attempts(Submitter, Protocol):
+    """The part of the replica that makes single attempts of writes and reads."""
+
+    def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
+
+    def upgrades_soon(self) -> bool:
+        """Return whether nothing holds the cluster back from the newest version."""
+
+
+class Cancellable(Protocol):
+    def cancel(self) -> None:
+        """Make no further attempt, and never call the callback. An attempt in flight continues."""
+
+
+class Retries:
+    """Submits commands and starts read barriers, and repeats them until their deadline."""
+
+    def __init__(
+        self,
+        node: Attempts,
+        limits: ReplicaLimits,
+        *,
+        validate: Callable[[Command], Refused | None],
+        wake: Callable[[], None],
+    ) -> None:
+        """`wake` schedules a loop iteration, in which the node calls `tick` if it is due."""
+        self.node, self.validate = node, validate
+        self._limits, self._wake = limits, wake
+        self.sessions = SessionPool(node, limits, self._on_opened)
+        self.writes = RetryQueue(limits)
+        """Writes that wait for a leader, for room in the leader's queue, or for a request ID."""
+        self.others = RetryQueue(limits)
+        """Reads, keepalives and outcome queries, which must not wait behind writes."""
+        self.due_at = inf
+        """The time from which `tick` must be called in each loop iteration."""
+        self._stopping: Denied | None = None
+        self._has_stopped = False
+
+    def submit(self, command: Command, deadline: float, done: Done) -> Cancellable:
+        """Submit a command that has no request ID, and call `done` once with its outcome.
+
+        The outcome is one of the following:
+        - The command's result. If it was recovered from a truncated stored result, it is a
+          `Replayed` with `omitted` set. NO_SPACE and similar rejections arrive as `Denied`.
+        - `Denied` with NOT_APPLIED: the command has not been applied and never will be.
+        - `Denied` with UNKNOWN: no result arrived in time, and an attempt had an unknown outcome.
+        """
+        request: _Command
+        if isinstance(command, _WRITES):
+            request = _Write(self, command, deadline, done)
+            if self.writes.waiting:  # new writes would otherwise starve the waiting ones
+                request.wait(None, first=False)
+                return request
+        else:
+            request = _Command(self, command, deadline, done)
+        request.attempt()
+        return request
+
+    def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
+        """Call `done(None)` when the local state is current enough for a linearizable read."""
+        self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
+
+    def is_temporary(self, denied: Denied) -> bool:
+        """Return whether a later attempt may succeed."""
+        if denied.reason is Reason.UPGRADE_PENDING:  # a new cluster starts at an old version
+            return self.node.upgrades_soon()
+        return denied.reason in TEMPORARY
+
+    def queue(
+        self, queue: RetryQueue, request: Retried, cause: Denied | None, *, first: bool
+    ) -> None:
+        """Let a request wait for its next attempt. `cause` is the error of its last attempt."""
+        if self._stopping is not None and (self._has_stopped or not request.is_followed_up):
+            request.give_up(self._stopping)
+            return
+        if first:
+            queue.pause(self.node.now(), cause)
+        self.due_at = -inf
+        queue.add(request, first=first)
+
+    # -- called by the replica
+
+    def tick(self, now: float) -> None:
+        """Attempt the waiting requests, fail the overdue ones, and close idle sessions."""
+        if self.others.step(now) | self.writes.step(now):
+            self._wake()
+        if not self.writes.waiting:
+            idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
+            self.sessions.close_idle(now, idle_s)
+        if self.writes.waiting or self.others.waiting or self._stopping:
+            self.due_at = -inf
+        else:
+            self.due_at = now + SESSION_POLL_S if self.sessions else inf
+
+    def on_leader(self) -> None:
+        """Attempt the waiting requests without further delay, because there is a new leader."""
+        self.writes.resume()
+        self.others.resume()
+
+    def drain(self, why: Denied) -> None:
+        """Begin a shutdown. Only requests that had an unknown outcome are attempted again."""
+        self._stopping, self.due_at = why, -inf
+        for queue in (self.writes, self.others):
+            queue.reject(why, keep_follow_ups=not self._has_stopped)
+
+    def stop(self, why: Denied) -> None:
+        """End a shutdown: fail all waiting requests, and make no further attempts."""
+        self._has_stopped = True
+        self.drain(why)
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request is waiting, and no session is open."""
+        return not (self.writes.waiting or self.others.waiting or self.sessions)
+
+    def _on_opened(self, denied: Denied | None) -> None:
+        self.due_at = -inf
+        if denied is None:
+            self.writes.resume()
+            self._wake()
+        else:
+            self.writes.pause(self.node.now(), denied)
+
+
+_WRITES: Final = Mutation | Request
+
+
+class _Read(Retried):
+    __slots__ = ("_done", "_reads", "_retries", "deadline")
+
+    size, is_followed_up = 0, False
+
+    def __init__(self, retries: Retries, deadline: float, done: BarrierDone, reads: int) -> None:
+        self._retries, self.deadline, self._done, self._reads = retries, deadline, done, reads
+
+    def attempt(self) -> None:
+        self._retries.node.read_barrier(self.deadline, self.on_outcome, self._reads)
+
+    def on_outcome(self, denied: Denied | None) -> None:
+        if denied is not None and self._retries.is_temporary(denied):
+            self._retries.queue(self._retries.others, self, denied, first=True)
+        else:
+            self._done(denied)
+
+    def give_up(self, denied: Denied) -> None:
+        self._done(denied)
+
+
+class _Command(Retried):
+    """A command without a request ID. Only a keepalive is repeated after an unknown outcome."""
+
+    __slots__ = ("_command", "_done", "_identity", "_retries", "deadline", "is_followed_up", "size")
+
+    def __init__(self, retries: Retries, command: Command, deadline: float, done: Done) -> None:
+        self._retries, self._command, self.deadline = retries, command, deadline
+        self._done: Done | None = done
+        self.size, self.is_followed_up = 0, False
+        self._identity: SessionRequestId | None = None
+        """The request ID of the attempt that is in flight or has an unknown outcome."""
+
+    def attempt(self) -> None:
+        node = self._retries.node
+        submit = node.follow_up if self.is_followed_up else node.submit
+        submit(self._command, self.deadline, self._on_outcome)
+
+    def wait(self, cause: Denied | None, *, first: bool = True) -> None:
+        """Wait for the next attempt, unless the command is cancelled or invalid."""
+        retries, machine = self._retries, self._retries.node.machine
+        if self._done is None:
+            self._finish(cause)
+        elif not self.size and (refused := retries.validate(self._command)) is not None:
+            self._finish(Answer(refused, machine.revision, machine.index))
+        else:
+            self.size = self.size or len(encode_command(self._command))
+            retries.queue(self._queue(), self, cause, first=first)
+
+    def give_up(self, denied: Denied) -> None:
+        if self.is_followed_up and denied.outcome is not Outcome.UNKNOWN:
+            text = f"an attempt had an unknown outcome, and no retry succeeded: {denied.message}"
+            denied = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        self._finish(denied)
+
+    def cancel(self) -> None:
+        self._done, queue = None, self._queue()
+        if self in queue.waiting:
+            queue.remove(self)
+            self._release()
+
+    def _queue(self) -> RetryQueue:
+        return self._retries.others
+
+    def _on_outcome(self, outcome: Answer | Denied) -> None:
+        if isinstance(outcome, Answer):
+            self._finish(outcome)
+        else:
+            self._on_denied(outcome, may_repeat=isinstance(self._command, LeaseKeepAlive))
+
+    def _on_denied(self, denied: Denied, *, may_repeat: bool) -> None:
+        """Handle a failed attempt. `may_repeat` permits a retry after an unknown outcome."""
+        is_unknown = denied.outcome is Outcome.UNKNOWN
+        self.is_followed_up |= is_unknown
+        if self._retries.is_temporary(denied) and (may_repeat or not is_unknown):
+            self.wait(denied)
+        else:
+            self.give_up(denied)
+
+    def _finish(self, outcome: Answer | Denied | None) -> None:
+        identity, done, self._identity, self._done = self._identity, self._done, None, None
+        if identity is not None:
+            self._retries.sessions.release(identity)
+        if done is not None and outcome is not None:
+            done(outcome)
+
+    def _release(self) -> None:
+        identity, self._identity = self._identity, None
+        if identity is not None:
+            self._retries.sessions.release(identity)
+
+
+class _Write(_Command):
+    """A mutation. It goes without a request ID only while the cluster has no room for one."""
+
+    __slots__ = ()
+
+    _command: Mutation | Request
+
+    def attempt(self) -> None:
+        retries, command = self._retries, self._command
+        node, sessions = retries.node, retries.sessions
+        if self._identity is not None:
+            node.follow_up(Resolve(self._identity), self.deadline, self._on_resolved)
+            return
+        self._identity = identity = sessions.issue()
+        if identity is None:
+            if not sessions.is_suspended:
+                self._wait_for_session()
+                return
+        elif command.__class__ is Request:
+            command = Request(command.mutation, command.condition, identity, command.fences)
+        else:
+            command = Request(command, None, identity)
+        submit = node.follow_up if self.is_followed_up else node.submit
+        submit(command, self.deadline, self._on_outcome)
+
+    def _wait_for_session(self) -> None:
+        self.wait(None)
+        if self._done is not None:
+            self._retries.sessions.open()
+
+    def _queue(self) -> RetryQueue:
+        return self._retries.writes if self._identity is None else self._retries.others
+
+    def _on_outcome(self, outcome: Answer | Denied) -> None:
+        if isinstance(outcome, Denied):
+            if outcome.outcome is Outcome.NOT_APPLIED:
+                self._release()
+            if outcome.reason is Reason.NO_SPACE:  # a result, as no earlier attempt was applied
+                self._finish(outcome)
+            else:
+                self._on_denied(outcome, may_repeat=self._identity is not None)
+        elif isinstance(outcome.result, Refused) and self._rejects_identity(outcome.result):
+            self._release()
+            self.wait(None)
+        else:
+            self._finish(outcome)
+
+    def _rejects_identity(self, refused: Refused) -> bool:
+        """Return whether the state machine has rejected the request ID, and not the write."""
+        if self._identity is None:
+            return False
+        if refused.reason is Reason.SESSION_EXPIRED:
+            self._retries.sessions.forget(self._identity.session_id)
+        elif refused.reason is Reason.OVERLOAD:  # the table of stored results is full
+            self._retries.sessions.suspend()
+        return refused.reason in {Reason.SESSION_EXPIRED, Reason.OVERLOAD}
+
+    def _on_resolved(self, outcome: Answer | Denied) -> None:
+        if isinstance(outcome, Denied):
+            self._on_denied(outcome, may_repeat=True)
+            return
+        found = outcome.result
+        if isinstance(found, Refused):
+            self._rejects_identity(found)
+            self._on_denied(Denied(found.reason, Outcome.UNKNOWN, found.message), may_repeat=True)
+            return
+        assert isinstance(found, Resolved), found
+        if found.result is not None:
+            replayed = Replayed(found.result, found.revision, omitted=True)
+            result = replayed if found.omitted else found.result
+            self._finish(Answer(result, found.revision, outcome.index))
+            return
+        self._release()
+        if self._done is not None:
+            self.attempt()

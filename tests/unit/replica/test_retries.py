@@ -1,0 +1,370 @@
+"""A node's retries apply a write exactly once, and fail it only with a truthful outcome."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvraft.consensus.interface import Failure, Role
+from kvraft.core.commands import (
+    Action,
+    ActionKind,
+    DetachingUpdate,
+    Entry,
+    HashMarker,
+    LeaseGrant,
+    LeaseKeepAlive,
+    Outcome,
+    Put,
+    Reason,
+    Request,
+    Resolve,
+    SessionClose,
+    SessionOpen,
+    Update,
+    encode_entry,
+)
+from kvraft.core.results import LeaseResult, Replayed, Resolved, SessionResult, UpdateResult
+from kvraft.core.versions import NEWEST_VERSION
+from kvraft.replica.forwarding import ForwardReply, decode, encode
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, Denied
+
+COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
+PUT = Put(b"k", b"v")
+
+
+def start(rig, command=COUNT) -> list:
+    outcomes: list = []
+    rig.replica.retries.submit(command, rig.deadline, outcomes.append)
+    return outcomes
+
+
+def run(rig, seconds: float = 0.2) -> None:
+    """Let time pass while every proposal commits."""
+    for _ in range(round(seconds / 0.05)):
+        rig.tick(0.05)
+        rig.consensus.commit()
+
+
+def count(rig) -> int:
+    found = rig.replica.machine.get(b"n")
+    return 0 if found is None else int(found.value)
+
+
+def apply(rig, payload: bytes) -> list:
+    rig.consensus.applied_index += 1
+    return rig.replica.apply(rig.consensus.applied_index, payload).results
+
+
+def depose(rig) -> bytes:
+    """Take the leadership away while an entry is in flight; return that entry."""
+    rig.tick()
+    ((payload, _),) = rig.consensus.proposed
+    rig.consensus.role, rig.consensus.reachable = Role.FOLLOWER, False
+    rig.consensus.fail(Failure.LEADERSHIP_LOST)
+    rig.replica.on_following(None, 2, "no quorum")
+    return payload
+
+
+def elect(rig) -> None:
+    rig.consensus.reachable = True
+    rig.lead()
+
+
+def failure(outcomes: list) -> tuple[Reason, Outcome]:
+    (denied,) = outcomes
+    return denied.reason, denied.outcome
+
+
+def forwarded(rig):
+    _, message = rig.consensus.sent.pop(0)
+    return decode(message)
+
+
+def reply(rig, request, outcome) -> None:
+    if not isinstance(outcome, Denied):
+        outcome = Answer(outcome, 1, 1)
+    rig.replica.on_peer_message("n2", encode(ForwardReply(request.request_id, outcome)))
+
+
+@pytest.fixture
+def warm(rig):
+    """A leader that already holds a session."""
+    start(rig, PUT)
+    run(rig)
+    assert rig.replica.machine.session_count == 1
+    return rig
+
+
+@pytest.fixture
+def warm_follower(follower):
+    """A follower that holds session 7, with its first write unanswered."""
+    outcomes = start(follower)
+    reply(follower, forwarded(follower), SessionResult(7))
+    follower.tick()
+    return follower, outcomes
+
+
+def test_a_node_opens_no_session_until_it_needs_one(rig):
+    run(rig, 2)
+    assert rig.replica.machine.session_count == 0
+    outcomes = [start(rig) for _ in range(3)]
+    run(rig)
+    assert [each.result.entry.value for (each,) in outcomes] == [b"1", b"2", b"3"]
+    assert rig.replica.machine.session_count == 1
+
+
+@pytest.mark.parametrize("was_applied", [True, False])
+def test_a_write_with_an_unknown_outcome_is_applied_once(warm, was_applied):
+    outcomes = start(warm)
+    entry = depose(warm)
+    if was_applied:
+        apply(warm, entry)
+    revision = warm.replica.machine.revision
+    run(warm, 1)
+    assert outcomes == []
+    elect(warm)
+    warm.submit(PUT)
+    run(warm)
+    (answer,) = outcomes
+    assert isinstance(answer.result, UpdateResult)
+    assert answer.revision == answer.result.entry.mod_revision
+    assert (answer.revision == revision) == was_applied
+    apply(warm, entry)  # a copy that arrives late
+    assert count(warm) == 1
+
+
+def test_a_truncated_stored_result_is_marked(warm):
+    outcomes = start(warm, Put(b"k", bytes(10_000)))
+    apply(warm, depose(warm))
+    elect(warm)
+    run(warm)
+    assert isinstance(outcomes[0].result, Replayed)
+    assert outcomes[0].result.omitted
+
+
+def test_a_write_that_filled_the_store_still_gets_its_result(warm):
+    outcomes = start(warm)
+    apply(warm, depose(warm))
+    elect(warm)
+    warm.replica.admission.state_limit = 1
+    run(warm)
+    assert isinstance(outcomes[0].result, UpdateResult)
+    assert failure(start(warm)) == (Reason.NO_SPACE, Outcome.NOT_APPLIED)
+
+
+def test_only_a_write_without_an_unknown_attempt_fails_as_not_applied(warm):
+    unknown = start(warm)
+    depose(warm)
+    unsent = start(warm)
+    run(warm, 4.9)
+    assert unknown == unsent == []
+    run(warm)
+    assert failure(unknown) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
+    assert failure(unsent) == (Reason.NO_QUORUM, Outcome.NOT_APPLIED)
+    elect(warm)
+    run(warm)
+    assert count(warm) == 0
+
+
+def test_a_later_write_rules_out_a_write_that_timed_out(warm):
+    start(warm)
+    entry = depose(warm)
+    run(warm, 6)
+    elect(warm)
+    start(warm, PUT)
+    run(warm)
+    apply(warm, entry)
+    assert count(warm) == 0
+
+
+def test_an_expired_session_is_replaced(warm):
+    start(warm, PUT)
+    warm.tick()
+    (request,) = warm.consensus.entries()[0].commands
+    warm.consensus.commit()
+    apply(warm, encode_entry(Entry(None, (SessionClose(request.identity.session_id),))))
+    outcomes = start(warm)
+    run(warm, 0.5)
+    assert isinstance(outcomes[0].result, UpdateResult)
+    assert count(warm) == 1
+
+
+def test_a_write_is_not_repeated_if_its_session_expired_with_the_result(warm):
+    outcomes = start(warm)
+    apply(warm, depose(warm))
+    apply(warm, encode_entry(Entry(2 * 3_600_000, ())))
+    elect(warm)
+    run(warm)
+    assert failure(outcomes) == (Reason.SESSION_EXPIRED, Outcome.UNKNOWN)
+    assert count(warm) == 1
+
+
+@pytest.mark.parametrize("limit", ["sessions", "outcome_bytes"])
+def test_with_a_full_table_writes_work_but_are_not_repeated(rig, limit):
+    machine = rig.replica.machine
+    machine.limits = replace(machine.limits, **{limit: 0})
+    first = start(rig)
+    run(rig, 0.3)
+    assert isinstance(first[0].result, UpdateResult)
+    second = start(rig)
+    apply(rig, depose(rig))
+    assert failure(second) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
+    assert count(rig) == 2
+
+
+def test_a_burst_may_exceed_the_window_of_a_session(rig):
+    outcomes = [start(rig) for _ in range(2_500)]
+    run(rig, 2)
+    assert count(rig) == 2_500
+    assert all(isinstance(each.result, UpdateResult) for (each,) in outcomes)
+
+
+def test_one_slow_write_does_not_hold_up_the_others(follower):
+    machine, opened, sessions = follower.replica.machine, 0, []
+    machine.limits = replace(machine.limits, session_window=4)
+    for number in range(12):
+        start(follower)
+        while follower.consensus.sent:
+            request = forwarded(follower)
+            if request.command == SessionOpen():
+                reply(follower, request, SessionResult(opened := opened + 1))
+                follower.tick()
+                continue
+            identity = request.command.identity
+            assert identity.sequence < identity.first_unacked + 4
+            sessions.append(identity.session_id)
+            if number:
+                reply(follower, request, UpdateResult(None, None))
+    assert sessions == [1] * 4 + [2] * 8
+
+
+def test_an_idle_node_closes_its_session_and_frees_the_stored_results(warm):
+    machine = warm.replica.machine
+    for _ in range(3):
+        run(warm, 40)
+        assert machine.session_count == 1
+        start(warm)
+    run(warm, 63)
+    warm.submit(PUT)
+    run(warm)
+    assert (machine.session_count, machine.amounts().outcome_bytes) == (0, 0)
+    assert warm.replica.retries.due_at == float("inf")
+
+
+@pytest.mark.parametrize("reason", [Reason.OVERLOAD, Reason.SHUTTING_DOWN, Reason.NOT_LEADER])
+def test_a_write_waits_out_a_rejection_by_the_leader_and_keeps_its_turn(warm_follower, reason):
+    follower, outcomes = warm_follower
+    reply(follower, forwarded(follower), Denied(reason, Outcome.NOT_APPLIED, "", None, 1_000))
+    start(follower, PUT)
+    start(follower, LeaseKeepAlive(1))
+    follower.tick(0.05)
+    assert [decode(sent).command for _, sent in follower.consensus.sent] == [LeaseKeepAlive(1)]
+    follower.consensus.sent.clear()
+    follower.tick(0.06)
+    assert [forwarded(follower).command.mutation for _ in range(2)] == [COUNT, PUT]
+    assert outcomes == []
+
+
+def test_a_stopping_node_finishes_an_unknown_write_and_closes_its_session(warm_follower):
+    follower, outcomes = warm_follower
+    identity = forwarded(follower).command.identity
+    follower.replica.on_peer_lost("n2")
+    follower.replica.stop_accepting()
+    assert failure(start(follower)) == (Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED)
+    assert not follower.replica.idle
+    follower.tick(0.1)
+    query = forwarded(follower)
+    assert query.command == Resolve(identity)
+    reply(follower, query, Resolved(None))
+    again = forwarded(follower)
+    assert again.command == Request(COUNT, identity=replace(identity, sequence=3, first_unacked=3))
+    reply(follower, again, UpdateResult(None, None))
+    assert outcomes == [Answer(UpdateResult(None, None), 1, 1)]
+    follower.tick()
+    closing = forwarded(follower)
+    assert closing.command == SessionClose(7)
+    reply(follower, closing, SessionResult(7))
+    assert follower.replica.idle
+
+
+def test_a_node_that_stops_without_a_leader_answers_every_waiting_request(warm):
+    unknown = start(warm)
+    depose(warm)
+    unsent, read = start(warm), []
+    warm.replica.retries.read_barrier(warm.deadline, read.append)
+    warm.replica.stop_accepting()
+    assert failure(unsent) == failure(read) == (Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED)
+    assert unknown == []
+    warm.replica.retries.stop(unsent[0])
+    assert failure(unknown) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
+
+
+def test_a_cancelled_write_is_not_sent_again(warm):
+    retries, outcomes = warm.replica.retries, []
+    in_flight = retries.submit(COUNT, warm.deadline, outcomes.append)
+    resolving = retries.submit(COUNT, warm.deadline, outcomes.append)
+    in_flight.cancel()
+    depose(warm)
+    resolving.cancel()
+    retries.submit(COUNT, warm.deadline, outcomes.append).cancel()
+    elect(warm)
+    run(warm, 63)
+    assert (outcomes, count(warm), warm.replica.machine.session_count) == ([], 0, 0)
+
+
+@pytest.mark.parametrize("limits", [{"retry_requests": 2}, {"queue_bytes": 2_500}])
+def test_the_waiting_writes_are_bounded(make_rig, limits):
+    rig = make_rig(limits=ReplicaLimits(**limits))
+    for _ in range(2):
+        first, second, third = (start(rig, Put(b"k", bytes(1_000))) for _ in range(3))
+        assert first == second == []
+        assert failure(third) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
+        run(rig, 6)
+
+
+def test_an_invalid_write_does_not_wait_for_a_leader(make_rig):
+    (answer,) = start(make_rig(), Put(bytes(100_000), b""))
+    assert answer.result.reason is Reason.TOO_LARGE
+
+
+def test_reads_and_keepalives_outlast_an_election_but_other_commands_are_not_repeated(rig):
+    rig.submit(LeaseGrant(60_000, 5))
+    run(rig)
+    keepalive, other, read = start(rig, LeaseKeepAlive(5)), start(rig, HashMarker(1)), []
+    rig.replica.retries.read_barrier(rig.deadline, read.append)
+    depose(rig)
+    rig.consensus.barriers.pop()(Failure.NOT_LEADER)
+    run(rig, 1)
+    assert failure(other) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
+    assert keepalive == read == []
+    elect(rig)
+    run(rig)
+    rig.consensus.barriers.pop()(None)
+    assert isinstance(keepalive[0].result, LeaseResult)
+    assert read == [None]
+
+
+def test_a_write_waits_for_an_upgrade_only_if_nothing_prevents_it(warm):
+    command, consensus = DetachingUpdate(b"n", COUNT.actions), warm.consensus
+    assert failure(start(warm, command)) == (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)
+    for name, member in warm.replica.machine.members.items():
+        hello = consensus.hello(name)
+        consensus.known[name] = replace(
+            hello, disk_id=member.disk_id, command_version=NEWEST_VERSION
+        )
+    outcomes = start(warm, command)
+    run(warm, 2)
+    assert isinstance(outcomes[0].result, UpdateResult)
+
+
+def test_a_node_is_leaderless_only_after_more_than_an_ordinary_failover(warm):
+    warm.replica.tell_peers(0)
+    start(warm, PUT)
+    depose(warm)
+    run(warm, 2)
+    assert not warm.replica.is_leaderless()
+    run(warm, 1.1)
+    assert warm.replica.is_leaderless()
+    elect(warm)
+    assert not warm.replica.is_leaderless()
