@@ -10,6 +10,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error, refused_error
 from kvraft.api.gateway import Gateway
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.long_responses import LongResponse
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.traffic import CURRENT
 from kvraft.core.commands import Acquire, Command
@@ -34,7 +35,7 @@ class CommandCall(NamedTuple, Generic[Into]):
     """An API call that submits a command to the Raft log. `write` builds the response."""
 
     command: Command
-    write: Callable[[Into, Answer | Denied], None]
+    write: Callable[[Into, Answer | Denied], LongResponse | None]
 
 
 class AcquireCall(NamedTuple, Generic[Into]):
@@ -51,7 +52,7 @@ class AcquireCall(NamedTuple, Generic[Into]):
 class ReadCall(NamedTuple, Generic[Into]):
     """A call that reads the state machine, with the consistency given by `options`."""
 
-    write: Callable[[Into, StateMachine], None]
+    write: Callable[[Into, StateMachine], LongResponse | None]
     options: ReadOptions = LINEARIZABLE
 
 

@@ -37,6 +37,13 @@ class ServiceLimits:
     """Maximum size of a transaction's response. If a response would be larger, the node leaves out
     all values, so that the response fits into a gRPC message.
     """
+    etcd_response_bytes: int = 64 << 20
+    """Maximum size of the keys and values in a response of the etcd API. At this size, a range
+    request with a limit gets fewer keys, and other requests fail. On a node with little memory, the
+    maximum is half of `buffer_bytes`.
+    """
+    etcd_message_bytes: int = 2 << 20
+    """Maximum size of a gRPC request message of the etcd API, as in etcd."""
     lease_page: int = 1_000
     """Maximum number of leases in one page of `LeaseService.List`."""
     lock_page: int = 500
@@ -133,6 +140,10 @@ class ServiceLimits:
     """
     handshake_ms: int = 10_000
     """Time allowed for the TLS and HTTP/2 handshakes of a new gRPC connection."""
+
+    def largest_etcd_response(self) -> int:
+        """Return the size limit of an etcd response, which leaves room for other responses."""
+        return min(self.etcd_response_bytes, self.buffer_bytes // 2)
 
     def all_calls(self) -> int:
         """Return the limit on all open gRPC calls, including those without a request yet."""

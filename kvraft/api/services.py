@@ -7,6 +7,7 @@ which each frontend translates into its own protocol.
 
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
+from operator import methodcaller
 from typing import Any, Final, NamedTuple, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
@@ -25,6 +26,7 @@ from kvraft.api.keys import KeyValueService
 from kvraft.api.leases import LeaseService
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.locks import LockService
+from kvraft.api.long_responses import Turns
 from kvraft.api.pipeline import Pipelines
 from kvraft.api.requests import Unreadable
 from kvraft.api.sessions import SessionService
@@ -39,6 +41,7 @@ from kvraft.replica.timings import Timings
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 
 Handler = Callable[..., Coroutine[Any, Any, Any]]
+_SERIALIZE: Final = methodcaller("SerializeToString")
 SERVICES: Final = {
     service.full_name: service
     for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2)
@@ -66,11 +69,12 @@ class Method:
         self.metadata_keys: tuple[str, ...] = ()
         """The keys of the metadata that the handler gets in its request context."""
         self.wording: Callable[[CallError], Wording] = wording_of
+        self.is_etcd = False
+        """Whether the method has etcd's message sizes, and clients that repeat cancelled writes."""
         self.request: Any = GetMessageClass(descriptor.input_type)
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
-        response = GetMessageClass(descriptor.output_type)
-        self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
+        self.encode: Callable[[Any], bytes] = bytes if is_encoded else _SERIALIZE
 
     def decode(self, data: bytes) -> Any:
         """Decode a request. A malformed one becomes a marker object, which the handler rejects."""
@@ -130,6 +134,7 @@ class Services:
         self.buffers = BufferBudget(limits.buffer_bytes, node.now)
         self.unary_calls = CallCounter("calls", limits)
         self._streams = CallCounter("streams", limits)
+        self.turns = Turns()
         self.calls = calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
@@ -166,7 +171,9 @@ class Services:
         traffic, counter = self.traffic, self.unary_calls
         if isinstance(handler, Answering):
             describe = partial(handler.describe, service)
-            data = DataMethod(describe, handler.response_type, gateway, traffic, counter)
+            data = DataMethod(
+                describe, handler.response_type, gateway, traffic, counter, self.turns
+            )
             return Method(descriptor, data.handle, data=data)
         if not descriptor.server_streaming:
             return Method(descriptor, counted(handler, traffic, counter))

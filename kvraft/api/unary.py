@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 from kvraft.api.calls import CommandCall, UnaryCall
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
-from kvraft.api.gateway import Gateway
+from kvraft.api.gateway import Gateway, GetState
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.long_responses import EncodedResponse, LongResponse, Turns
 from kvraft.api.requests import Unreadable
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
@@ -40,16 +41,22 @@ class DataMethod(NamedTuple):
     gateway: Gateway
     traffic: Traffic
     counter: CallCounter
+    turns: Turns
 
     async def handle(self, request: Any, context: RequestContext) -> Any:
-        """Execute a call and return its response, for the frontends that run calls in tasks."""
+        """Execute a call and return its response, for the frontends that run calls in tasks.
+
+        The response may be an `EncodedResponse` instead of a message.
+        """
         ready = asyncio.Event()
         call = DataCall(self, ready.set)
         try:
             call.start(request, context)
             await ready.wait()
-            while (response := call.respond()) is None:  # noqa: ASYNC110
-                await asyncio.sleep(0)  # let other tasks run between the parts of a long read
+            ready.clear()
+            while (response := call.respond()) is None:
+                await ready.wait()
+                ready.clear()
             return response
         finally:
             call.close()
@@ -64,7 +71,10 @@ class DataCall:
 
     __slots__ = (
         "_began",
+        "_context",
         "_end",
+        "_get_state",
+        "_long",
         "_method",
         "_on_ready",
         "_outcome",
@@ -75,18 +85,21 @@ class DataCall:
     )
 
     def __init__(self, method: DataMethod, on_ready: Callable[[], None]) -> None:
-        """`on_ready` is called once, as soon as `respond` can be called."""
+        """`on_ready` is called whenever `respond` can be called."""
         self._method, self._on_ready = method, on_ready
         self._end = UNANSWERED
         self._work: UnaryCall[Any] | None = None
         self._outcome: Any = None
         self._pending: Cancellable | None = None
         self._response: Any = None
+        self._long: LongResponse | None = None
+        self._get_state: Any = None
 
     def start(self, request: Any, context: RequestContext) -> None:
         """Submit the write or start the read. `respond` raises any CallError."""
         method = self._method
         self._began, self._statistics = context.received_at, method.traffic.method_of(request)
+        self._context = context
         try:
             method.counter.admit(request)
             self._work = work = method.describe(request)
@@ -102,7 +115,9 @@ class DataCall:
         self._on_ready()
 
     def respond(self) -> Any:
-        """Return the response, or raise CallError. Return None if a long read needs more calls."""
+        """Return the response, or raise CallError. Return None to wait for `on_ready` again."""
+        if self._long is not None:
+            return self._advance(self._long)
         work, outcome = self._work, self._outcome
         if (response := self._response) is None:
             response = self._method.response_type()
@@ -110,15 +125,56 @@ class DataCall:
             if work is None or isinstance(outcome, CallError):
                 raise outcome
             if isinstance(work, CommandCall):
-                work.write(response, outcome)
-            elif work.write(response, outcome()) is False:
-                self._response = response
-                return None
+                rest: LongResponse | bool | None = work.write(response, outcome)
+            else:
+                rest = work.write(response, outcome())
         except CallError as error:
             self._end = end_of(error)
             raise
-        self._end = OK
+        if rest is None or rest is True:
+            self._end = OK
+            return response
+        if rest is False:
+            self._response = response
+            asyncio.get_running_loop().call_soon(self._on_ready)
+            return None
+        self._long = rest
+        if isinstance(work, CommandCall):
+            return self._read_after_write(rest)
+        self._get_state = outcome
+        return self._advance(rest)
+
+    def _read_after_write(self, long: LongResponse) -> EncodedResponse | None:
+        is_waiting = False
+
+        def ready(get_state: GetState) -> None:
+            self._get_state = get_state
+            if is_waiting:
+                self._on_ready()
+
+        context = self._context._replace(metadata=())  # fences applied only to the write
+        try:
+            self._method.gateway.read(context, long.options, ready)
+        except CallError as error:
+            raise self._failure(long, error) from None
+        is_waiting = self._get_state is None
+        return None if is_waiting else self._advance(long)
+
+    def _advance(self, long: LongResponse) -> EncodedResponse | None:
+        try:
+            response = long.advance(self._get_state())
+        except CallError as error:
+            raise self._failure(long, error) from None
+        if response is None:
+            self._method.turns.wait(long, self._on_ready)
+        else:
+            self._end = OK
         return response
+
+    def _failure(self, long: LongResponse, error: CallError) -> CallError:
+        error = long.failure(error)
+        self._end = end_of(error)
+        return error
 
     def is_read(self) -> bool:
         """Return whether the call is a read that has not failed, so that `respond` may wait."""
@@ -126,6 +182,8 @@ class DataCall:
 
     def built_bytes(self) -> int:
         """Return the size of a long read's incomplete response."""
+        if self._long is not None:
+            return self._long.built_bytes
         return 0 if self._response is None else int(self._response.ByteSize())
 
     def close(self) -> None:
@@ -136,7 +194,9 @@ class DataCall:
         method.counter.count -= 1
         index = log_index(self._outcome) if isinstance(self._work, CommandCall) else None
         method.traffic.finished(self._statistics, self._began, self._end, index)
-        self._work = self._outcome = self._response = self._pending = None
+        if self._long is not None:
+            method.turns.leave(self._long)
+        self._work = self._outcome = self._response = self._pending = self._long = None
 
 
 def counted(

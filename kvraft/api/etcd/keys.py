@@ -1,9 +1,219 @@
-"""etcd's KV service."""
+"""etcd's KV service: ranges, puts, deletes, transactions and compaction."""
 
-from kvraft.api.calls import Calls
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall, Send, UnaryCall, future_of
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import StatusCode, Wording, denied_error, refused_error, require
+from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.ranges import (
+    Selection,
+    add_rows,
+    build_range,
+    check_range,
+    has_filters,
+    is_in_key_order,
+    moment_of,
+)
+from kvraft.api.etcd.slices import Building, ResponseAfterWrite, SlicedResponse, Workspace
+from kvraft.api.etcd.transactions import (
+    TxnReader,
+    build_delete,
+    build_put,
+    build_txn,
+    delete_command,
+    fill_txn,
+    needs_history,
+    put_command,
+)
+from kvraft.api.gateway import GetState
+from kvraft.api.long_responses import LongResponse
+from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.etcd_reads import steps
+from kvraft.core.etcd_validation import etcd_refusal
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import EtcdResult, Refused, Replayed
+from kvraft.etcd import kv_pb2
+from kvraft.replica.outcomes import Answer, Denied
+
+_SORTED_STREAM: Final = Wording(
+    StatusCode.UNIMPLEMENTED, "RangeStream does not support custom sort orders", has_details=False
+)
+_FILTERED_STREAM: Final = Wording(
+    StatusCode.UNIMPLEMENTED, "RangeStream does not support revision filters", has_details=False
+)
+
+
+def _options_of(*ranges: kv_pb2.RangeRequest) -> ReadOptions:
+    """Return the consistency of a read. A lagging node waits for a revision that a range names."""
+    if not ranges or not all(each.serializable for each in ranges):
+        return LINEARIZABLE
+    return ReadOptions(serializable=True, min_revision=max(each.revision for each in ranges))
+
+
+def _result_of(answer: Answer | Denied) -> EtcdResult:
+    """Return a command's result, which a retry gets unchanged. Raise CallError on failure."""
+    if isinstance(answer, Denied):
+        raise denied_error(answer)
+    result = answer.result.result if isinstance(answer.result, Replayed) else answer.result
+    if isinstance(result, Refused):
+        raise refused_error(result)
+    assert isinstance(result, EtcdResult), result
+    return result
 
 
 class KeyValueService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._calls, self._headers = calls, headers
+        self._gateway, self._requests, self._fill = calls.gateway, calls.requests, headers.fill
+        self._max_bytes = calls.limits.largest_etcd_response()
+
+    # -- Reads
+
+    def range(self, request: kv_pb2.RangeRequest) -> ReadCall[kv_pb2.RangeResponse]:
+        key, fields = request.key, len(request.ListFields())
+        if key and fields == 1:
+            return ReadCall(partial(self._write_key, key))
+        check_range(request)
+        if fields == 2 and request.serializable:
+            return ReadCall(partial(self._write_key, key), _options_of(request))
+
+        def build(space: Workspace) -> Building:
+            response = kv_pb2.RangeResponse()
+            self._fill(response.header, space.machine.revision)
+            return build_range(space, request, moment_of(request, space.machine), response)
+
+        return self._sliced_read(build, _options_of(request))
+
+    def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, machine: StateMachine) -> None:
+        """Answer the most frequent read: the current value of one key."""
+        self._fill(response.header, machine.revision)
+        if (found := machine.get(key)) is not None:
+            response.count = 1
+            add_rows(response.kvs.add, ((key, found[1:6]),))
+
+    def _sliced_read(
+        self, build: Callable[[Workspace], Building], options: ReadOptions
+    ) -> ReadCall[Any]:
+        return ReadCall(lambda _response, _machine: SlicedResponse(build, self._max_bytes), options)
+
+    async def RangeStream(
+        self,
+        request: kv_pb2.RangeRequest,
+        context: RequestContext,
+        send: Send[kv_pb2.RangeStreamResponse],
+    ) -> None:
+        """Send a range of any size at one revision. The last message has the header and count."""
+        check_range(request)
+        if not is_in_key_order(request):
+            raise EtcdError(_SORTED_STREAM)
+        if has_filters(request):
+            raise EtcdError(_FILTERED_STREAM)
+        get_state: GetState
+        get_state = await future_of(partial(self._gateway.read, context, _options_of(request)))
+        space = Workspace(get_state(), self._max_bytes)
+        revision = space.machine.revision
+        selection = Selection(space, request, moment_of(request, space.machine))
+        message = kv_pb2.RangeStreamResponse()
+        for rows in selection.batches():
+            if rows and message.range_response.kvs:
+                await send(message)
+                message = kv_pb2.RangeStreamResponse()
+            add_rows(message.range_response.kvs.add, rows, with_values=not request.keys_only)
+            await asyncio.sleep(0)
+            space.machine = get_state()
+        last = message.range_response
+        self._fill(last.header, revision)
+        last.count, last.more = selection.count, selection.more
+        await send(message)
+
+    # -- Writes
+
+    def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
+        command = put_command(request)
+        if command.prev_kv:
+            return CommandCall(command, partial(self._write_previous, command, build_put))
+        return CommandCall(command, self._write_header)
+
+    def delete_range(
+        self, request: kv_pb2.DeleteRangeRequest
+    ) -> CommandCall[kv_pb2.DeleteRangeResponse]:
+        command = delete_command(request)
+        if command.prev_kv:
+            return CommandCall(command, partial(self._write_previous, command, build_delete))
+        return CommandCall(command, self._write_deleted)
+
+    def compact(self, request: kv_pb2.CompactionRequest) -> CommandCall[kv_pb2.CompactionResponse]:
+        """Refuse reads below a revision from now on. `physical` has nothing to wait for."""
+        return CommandCall(Compact(request.revision), self._write_header)
+
+    def _write_header(self, response: Any, answer: Answer | Denied) -> None:
+        self._fill(response.header, _result_of(answer).revision)
+
+    def _write_deleted(self, response: kv_pb2.DeleteRangeResponse, answer: Answer | Denied) -> None:
+        result = _result_of(answer)
+        self._fill(response.header, result.revision)
+        response.deleted = result.changed
+
+    def _write_previous(
+        self,
+        command: EtcdPut | EtcdDelete,
+        build: Callable[..., Building],
+        response: Any,
+        answer: Answer | Denied,
+    ) -> LongResponse | None:
+        result = _result_of(answer)
+        self._fill(response.header, result.revision)
+        if not result.changed:
+            return None
+        (step,) = steps(command, result)
+        complete = partial(build, step=step, response=response)
+        return ResponseAfterWrite(complete, self._max_bytes, result.revision)
+
+    # -- Transactions
+
+    def txn(self, request: kv_pb2.TxnRequest) -> UnaryCall[kv_pb2.TxnResponse]:
+        """Run a transaction. One without puts and deletes is a read, and needs no log entry."""
+        reader = TxnReader()
+        command = reader.read(request)
+        if reader.has_writes:
+            return CommandCall(command, partial(self._write_txn, request, command))
+        require(etcd_refusal(command, self._requests))
+
+        def build(space: Workspace) -> Building:
+            result = space.machine.evaluate(command)
+            if isinstance(result, Refused):
+                raise refused_error(result)
+            response = kv_pb2.TxnResponse()
+            self._fill(response.header, result.revision)
+            return build_txn(space, request, steps(command, result), response)
+
+        # The revisions are not awaited, because only the branch that runs must have valid ones.
+        is_serializable = _options_of(*reader.ranges).serializable
+        return self._sliced_read(build, ReadOptions(True) if is_serializable else LINEARIZABLE)
+
+    def _write_txn(
+        self,
+        request: kv_pb2.TxnRequest,
+        command: EtcdTxn,
+        response: kv_pb2.TxnResponse,
+        answer: Answer | Denied,
+    ) -> LongResponse | None:
+        result = _result_of(answer)
+        self._fill(response.header, result.revision)
+        ran = list(steps(command, result))
+        if not any(map(needs_history, ran)):
+            fill_txn(response, request, iter(ran))
+            return None
+        complete = partial(build_txn, request=request, steps=iter(ran), response=response)
+        return ResponseAfterWrite(complete, self._max_bytes, result.revision)
+
+    Range = Answering(range, kv_pb2.RangeResponse)  # noqa: A003 - the method above
+    Put = Answering(put, kv_pb2.PutResponse)
+    DeleteRange = Answering(delete_range, kv_pb2.DeleteRangeResponse)
+    Txn = Answering(txn, kv_pb2.TxnResponse)
+    Compact = Answering(compact, kv_pb2.CompactionResponse)

@@ -78,6 +78,7 @@ class EtcdServices:
         method = self._services.method(descriptor, service, handler, gateway)
         method.wording = wording_for(name, is_stream=method.streams_responses)
         method.metadata_keys = METADATA_KEYS
+        method.is_etcd = True
         if not method.streams_responses:
             self._services.traffic.add(method.request, f"etcd.{name}")
         return method

@@ -1,6 +1,6 @@
 """The alternative gRPC frontend: grpcio's server. It is slower, and the reference in tests."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 import grpc
@@ -10,7 +10,12 @@ from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Method, Services
 from kvraft.frontends.grpc.standard import all_methods
-from kvraft.frontends.grpc.status import StatusError, status_for
+from kvraft.frontends.grpc.status import (
+    LARGEST_MESSAGE_BYTES,
+    MessageLimits,
+    StatusError,
+    status_for,
+)
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
@@ -22,7 +27,7 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
         # With SO_REUSEPORT, a second server could silently share the port (grpc#10755).
         ("grpc.so_reuseport", 0),
         ("grpc.max_receive_message_length", limits.message_bytes),
-        ("grpc.max_send_message_length", limits.message_bytes),
+        ("grpc.max_send_message_length", LARGEST_MESSAGE_BYTES),  # each method has its own limit
         # Disable compression: 4 MiB could expand to 4 GiB, and gRPC 1.71 decompresses a message
         # before it checks the size.
         ("grpc.compression_enabled_algorithms_bitset", 1),
@@ -67,18 +72,46 @@ class GrpcioServer:
         await self._server.stop(grace_s)
 
 
+class _Codec:
+    """Converts a method's messages, and checks their sizes: grpcio has no limits per method."""
+
+    def __init__(self, method: Method, limits: ServiceLimits) -> None:
+        self._method, self._sizes = method, MessageLimits.of(limits, is_etcd=method.is_etcd)
+
+    def decode(self, data: bytes) -> Any:
+        if len(data) > self._sizes.receive_bytes:
+            status = self._sizes.request_status(len(data))
+            raise StatusError(status.code, status.message)
+        return self._method.decode(data)
+
+    async def decode_each(self, messages: AsyncIterator[bytes]) -> AsyncIterator[Any]:
+        async for data in messages:
+            yield self.decode(data)
+
+    def encode(self, response: Any) -> bytes:
+        data = self._method.encode(response)
+        if len(data) > self._sizes.send_bytes:
+            status = self._sizes.response_status(len(data))
+            raise StatusError(status.code, status.message)
+        return data
+
+
 def _handler_of(services: Services, method: Method) -> Any:
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
+    codec = _Codec(method, services.limits)
+    decode = codec.decode_each if method.streams_requests else codec.decode
+    encode = codec.encode
 
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:
             metadata = (rpc.invocation_metadata() or ()) if method.checks_cluster else ()
             context = context_of(services, method, rpc.peer(), metadata, rpc.time_remaining())
+            request = decode(request)
             if not method.streams_responses:
-                return await method.handler(request, context)
+                return encode(await method.handler(request, context))
             if context.cluster is not None:
                 await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
-            return await method.handler(request, context, rpc.write)
+            return await method.handler(request, context, lambda each: rpc.write(encode(each)))
         except (CallError, StatusError) as error:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or
             # hundreds of 4 MiB requests could stay in memory until the next garbage collection.
@@ -92,7 +125,7 @@ def _handler_of(services: Services, method: Method) -> Any:
         make = grpc.stream_stream_rpc_method_handler
     elif method.streams_responses:
         make = grpc.unary_stream_rpc_method_handler
-    return make(serve, method.decode, method.encode)
+    return make(serve)
 
 
 def _credentials(tls: Certificates) -> grpc.ServerCredentials:

@@ -7,11 +7,13 @@ difference between the two servers. Released clients recognize `TOO_MANY_CALLS` 
 from typing import Final, NamedTuple
 
 from kvraft.api.errors import CallError, StatusCode
+from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Method, Services
 from kvraft.frontends.metadata import Metadata, trailer_of
 
 SHOWN_CHARACTERS: Final = 100
 """Maximum length of a client's text in a status message."""
+LARGEST_MESSAGE_BYTES: Final = (1 << 31) - 1
 
 
 class Status(NamedTuple):
@@ -58,9 +60,32 @@ def unexpected(error: Exception) -> Status:
     return Status(StatusCode.UNKNOWN, f"Unexpected {type(error)}: {str(error)[:SHOWN_CHARACTERS]}")
 
 
-def too_large(direction: str, size: int, limit: int) -> Status:
-    """Return the status for an oversized message. `direction` is "Received" or "Sent"."""
-    text = f"SERVER: {direction} message larger than max ({size} vs. {limit})"
+class MessageLimits(NamedTuple):
+    """The maximum sizes of a method's messages."""
+
+    receive_bytes: int
+    send_bytes: int
+    receiver: str = "SERVER: Received"
+    """The start of the text for an oversized request."""
+
+    @classmethod
+    def of(cls, limits: ServiceLimits, *, is_etcd: bool) -> "MessageLimits":
+        """The etcd API limits the size of its responses itself."""
+        if is_etcd:
+            return cls(limits.etcd_message_bytes, LARGEST_MESSAGE_BYTES, "grpc: received")
+        return cls(limits.message_bytes, limits.message_bytes)
+
+    def request_status(self, size: int) -> Status:
+        """Return the status for an oversized request."""
+        return _too_large(self.receiver, size, self.receive_bytes)
+
+    def response_status(self, size: int) -> Status:
+        """Return the status for an oversized response."""
+        return _too_large("SERVER: Sent", size, self.send_bytes)
+
+
+def _too_large(subject: str, size: int, limit: int) -> Status:
+    text = f"{subject} message larger than max ({size} vs. {limit})"
     return Status(StatusCode.RESOURCE_EXHAUSTED, text)
 
 

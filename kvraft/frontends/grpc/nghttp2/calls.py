@@ -6,20 +6,23 @@ from collections import deque
 from typing import Any, Final, Self
 
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.errors import CallError, StatusCode
+from kvraft.api.long_responses import EncodedResponse
 from kvraft.api.services import Method, Services
 from kvraft.api.unary import DataCall
 from kvraft.core.commands import Outcome
-from kvraft.frontends.grpc.nghttp2.engine import Headers
+from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
-from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
+from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Rules, Stream
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (
+    DEADLINE_EXCEEDED,
     METHOD_NOT_FOUND,
     NO_MESSAGE,
     NOT_GRPC,
     TOO_MANY_CALLS,
+    MessageLimits,
     Status,
     StatusError,
     compression_disabled,
@@ -38,6 +41,12 @@ YIELD_MESSAGES: Final = 16
 """A handler yields to the event loop after it has sent or received this many messages."""
 MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
 """Estimate of the time that a task needs for a message, which the scheduler cannot measure."""
+ETCD_EXPIRED: Final = Status(StatusCode.UNAVAILABLE, "etcdserver: request timed out")
+"""etcd's Go client sends a write again after DEADLINE_EXCEEDED or CANCELLED, unless its own timer
+has already fired. Calls of the etcd API therefore never end with these codes, or a CANCEL reset.
+"""
+ETCD_GRACE_S: Final = 1.0
+"""Time after its deadline in which a client of the etcd API reports the timeout in its own way."""
 
 _GRPC: Final = b"application/grpc"
 _USUAL: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
@@ -57,6 +66,9 @@ class Router:
         limits = services.limits
         self._unreserved_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
         self._unreserved_calls = max(limits.calls - limits.reserved_calls, limits.streams)
+        own, etcd = MessageLimits.of(limits, is_etcd=False), MessageLimits.of(limits, is_etcd=True)
+        self.own_rules = Rules(own, DEADLINE_EXCEEDED, 0.0, CANCEL)
+        self._etcd_rules = Rules(etcd, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
         self._metadata_keys = {
             method: {key.encode() for key in (CLUSTER_KEY, *method.metadata_keys)}
@@ -84,6 +96,8 @@ class Router:
         if is_full or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
             return
+        if method.is_etcd:
+            stream.rules = self._etcd_rules
         metadata: Metadata = ()
         if method.checks_cluster and (keys := self._metadata_keys[method] & fields.keys()):
             metadata = [(k.decode(), value.decode("latin-1")) for k, value in headers if k in keys]
@@ -160,15 +174,16 @@ class _DataCall(_Call):
         except Exception as error:  # noqa: BLE001
             self._stream.end(self._status_of(error))
 
-    def respond(self) -> bool:
+    def respond(self) -> None:
         try:
             if (response := self._call.respond()) is None:
                 self._stream.retain(self._call.built_bytes() - self._stream.retained)
-                return False
-            self._stream.reply(response.SerializeToString())
+            elif type(response) is EncodedResponse:
+                self._stream.reply_in_parts(response.parts)
+            else:
+                self._stream.reply(response.SerializeToString())
         except Exception as error:  # noqa: BLE001
             self._stream.end(self._status_of(error))
-        return True
 
     def read_bytes(self) -> int | None:
         return self._request_bytes if self._call.is_read() else None
@@ -198,7 +213,7 @@ class _TaskCall(_Call):
         router.tasks.add(self._task)  # the event loop keeps only weak references to tasks
         self._task.add_done_callback(router.tasks.discard)
         if stream.deadline is not None:
-            self._timer = router.loop.call_at(stream.deadline, stream.expire)
+            self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
 
     def on_message(self, data: bytes) -> None:
         self._router.scheduler.spent_s += min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S)
@@ -218,7 +233,7 @@ class _TaskCall(_Call):
             self._enqueue(None)
         super().on_request_end()
 
-    def respond(self) -> bool:
+    def respond(self) -> None:
         raise AssertionError("a task sends its own responses")
 
     read_bytes = respond

@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Final, NamedTuple, cast
 
 from kvraft.frontends.grpc.nghttp2.calls import Router
-from kvraft.frontends.grpc.nghttp2.engine import CANCEL, NO_ERROR, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 
@@ -54,7 +54,7 @@ class Connection(asyncio.BufferedProtocol):
         services, self._loop = self._router.services, self._router.loop
         self._scheduler, self._limits = self._router.scheduler, services.limits
         self.engine, self.budget = Engine(self._limits), services.buffers
-        self.message_bytes = self._limits.message_bytes
+        self.rules = self._router.own_rules
         self.written: list[Stream] = []
         self._streams: dict[int, Stream] = {}
         self._ready: OrderedDict[Stream, None] = OrderedDict()
@@ -255,9 +255,8 @@ class Connection(asyncio.BufferedProtocol):
             if not has_room and (held := call.read_bytes()) is not None:
                 postponed[stream] = held
                 self._postponed_bytes += held
-            elif not call.respond():
-                ready[stream] = None
-                break
+            else:
+                call.respond()
             if (ready or postponed) and (monotonic() >= until or budget.used > budget.limit):
                 break
 
@@ -333,7 +332,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._is_full:
             self.abort()
         elif not self._is_closed:
-            self.engine.reset(stream.id, CANCEL)
+            self.engine.reset(stream.id, stream.rules.reset_code)
             self.engine.send(self._transport.write, self)
             self._charge()
             self.flush_soon()
@@ -368,7 +367,7 @@ class Connection(asyncio.BufferedProtocol):
             self.engine.ping()
             self.flush_soon()
         streams = () if self._is_closed else self._streams.values()
-        for stream in [each for each in streams if each.deadline and each.deadline < now]:
+        for stream in [each for each in streams if each.deadline and each.expires_at() < now]:
             stream.expire()
         if self.engine.is_running_out_of_window():
             self.retire()

@@ -29,6 +29,7 @@ CANCEL: Final[int] = ErrorCode.CANCEL
 """The reset code for a call whose response is incomplete. kvraft's clients retry after this code,
 but not after ENHANCE_YOUR_CALM, which gRPC reports as RESOURCE_EXHAUSTED without details.
 """
+INTERNAL_ERROR: Final[int] = ErrorCode.INTERNAL_ERROR
 
 CONNECTION_WINDOW = (1 << 31) - 1
 """The largest possible window. The binding acknowledges the windows of a stream and its connection

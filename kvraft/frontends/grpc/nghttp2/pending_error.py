@@ -36,7 +36,7 @@ class PendingError:
     def on_request_end(self) -> None:
         self._stream.end(self._status)
 
-    def respond(self) -> bool:
+    def respond(self) -> None:
         raise AssertionError("a failed call has no response")
 
     read_bytes = respond

@@ -2,18 +2,18 @@
 
 import asyncio
 from base64 import b64encode
+from collections.abc import Sequence
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote
 
 from kvraft.api.buffers import BufferBudget
-from kvraft.frontends.grpc.nghttp2.engine import CANCEL, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
-    DEADLINE_EXCEEDED,
     ENDS_INSIDE_MESSAGE,
     UNEXPECTED_COMPRESSION,
+    MessageLimits,
     Status,
-    too_large,
 )
 from kvraft.frontends.metadata import Metadata
 
@@ -31,6 +31,18 @@ _OK: Final = ((b"grpc-status", b"0"),)
 _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
 
+class Rules(NamedTuple):
+    """The limits and the early endings that depend on a call's API."""
+
+    sizes: MessageLimits
+    expired: Status
+    """The status of a call whose deadline has passed."""
+    grace_s: float
+    """Time after the deadline in which the client can end the call itself."""
+    reset_code: int
+    """The HTTP/2 error code for a response that is abandoned."""
+
+
 class Call(Protocol):
     """The receiver of a stream's messages."""
 
@@ -38,8 +50,8 @@ class Call(Protocol):
 
     def on_request_end(self) -> None: ...
 
-    def respond(self) -> bool:
-        """Send the response, after `Stream.respond_soon`. Return False if more work is left."""
+    def respond(self) -> None:
+        """Send the response or continue building it, after `Stream.respond_soon`."""
 
     def read_bytes(self) -> int | None:
         """Return the request's size if the call is a read, whose response can be built later."""
@@ -56,7 +68,8 @@ class Link(Protocol):
 
     engine: Engine
     budget: BufferBudget
-    message_bytes: int
+    rules: Rules
+    """The rules for a stream whose method is not known yet."""
     written: list["Stream"]
     """The streams that have queued data since the last write to the socket."""
 
@@ -91,11 +104,12 @@ class Stream:
         "is_request_complete",
         "is_unary",
         "retained",
+        "rules",
         "unsent",
     )
 
     def __init__(self, link: Link, stream_id: int) -> None:
-        self._link, self.id = link, stream_id
+        self._link, self.id, self.rules = link, stream_id, link.rules
         self.call: Call | None = None
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
@@ -128,8 +142,8 @@ class Stream:
             is_compressed, size = _PREFIX.unpack_from(partial)
             if is_compressed:
                 self.end(UNEXPECTED_COMPRESSION)
-            elif size > self._link.message_bytes:
-                self.end(too_large("Received", size, self._link.message_bytes))
+            elif size > self.rules.sizes.receive_bytes:
+                self.end(self.rules.sizes.request_status(size))
             elif len(partial) < 5 + size:
                 break
             else:
@@ -179,24 +193,29 @@ class Stream:
 
     def write(self, message: bytes) -> None:
         """Queue a message. `end` or `drain` must follow."""
-        link, size = self._link, len(message)
-        if size > link.message_bytes:
-            self.end(too_large("Sent", size, link.message_bytes))
+        self._write(len(message), message, ())
+
+    def _write(self, size: int, first: bytes, rest: Sequence[bytes]) -> None:
+        link = self._link
+        if size > self.rules.sizes.send_bytes:
+            self.end(self.rules.sizes.response_status(size))
         if self.has_ended:
             return
         if not self.has_headers:
             self.has_headers = True
             link.engine.send_headers(self.id, _OPENING)
-        link.engine.send_data(self.id, _PREFIX.pack(0, size) + message)
+        link.engine.send_data(self.id, _PREFIX.pack(0, size) + first)
+        for part in rest:
+            link.engine.send_data(self.id, part)
         link.written.append(self)
         if size > QUEUED_BYTES:
-            self._largest = max(self._largest, size)
+            self._largest = max(self._largest, len(first), *map(len, rest))
             self.update_unsent()
 
     def reply(self, message: bytes) -> None:
         """Send the only response, and end the call. Only `Call.respond` may call this method."""
         link, size = self._link, len(message)
-        if size > min(QUEUED_BYTES, link.message_bytes) or not self.is_request_complete:
+        if size > min(QUEUED_BYTES, self.rules.sizes.send_bytes) or not self.is_request_complete:
             self.write(message)
             self.end()
             return
@@ -204,6 +223,14 @@ class Stream:
         link.engine.send_response(self.id, _OPENING, _PREFIX.pack(0, size) + message, _OK)
         link.written.append(self)
         self._stop_call()
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        """Like `reply`, for a message that is the concatenation of `parts`."""
+        if len(parts) == 1:
+            self.reply(parts[0])
+        else:
+            self._write(sum(map(len, parts)), b"", parts)
+            self.end()
 
     async def drain(self) -> None:
         """Send the queued messages, and wait while the client is not reading them."""
@@ -249,15 +276,20 @@ class Stream:
 
     # -- Ending the call early
 
+    def expires_at(self) -> float:
+        """Return the time at which the node ends a call that has a deadline."""
+        assert self.deadline is not None
+        return self.deadline + self.rules.grace_s
+
     def expire(self) -> None:
         """End the call because its deadline has passed."""
         self.deadline = None
         if self.is_blocked():
-            self._link.engine.reset(self.id, CANCEL)
+            self._link.engine.reset(self.id, self.rules.reset_code)
             self._link.flush_soon()
             self._stop_call()
         else:
-            self.end(DEADLINE_EXCEEDED)
+            self.end(self.rules.expired)
 
     def evict(self) -> None:
         if self.call is None or self.is_blocked():

@@ -1,0 +1,229 @@
+"""etcd's range reads: filtering, sorting, limiting and encoding, in steps of bounded work."""
+
+import sys
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from heapq import merge
+from itertools import accumulate
+from math import inf
+from operator import itemgetter
+from typing import Any, Final
+
+from kvraft.api.errors import StatusCode, require
+from kvraft.api.etcd.errors import EtcdError, etcd_wording
+from kvraft.api.etcd.slices import SORTED_ROW_BYTES, Building, HistoryLostError, Workspace
+from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.core.etcd_reads import RangeRead, Row
+from kvraft.core.history import Moment
+from kvraft.core.machine import StateMachine
+from kvraft.etcd import kv_pb2
+
+BATCH_KEYS: Final = 256
+"""Number of keys in one step, which takes about 0.5 ms."""
+EMPTY_KEY: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "key is not provided")
+INVALID_SORT: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "invalid sort option")
+
+_Range = kv_pb2.RangeRequest
+_SORT_ORDERS: Final = frozenset(_Range.SortOrder.values())
+_SORT_KEYS: Final[dict[int, Callable[[Row], Any]]] = {
+    _Range.KEY: itemgetter(0),
+    _Range.VALUE: lambda row: row[1][0],
+    _Range.CREATE: lambda row: row[1][1],
+    _Range.MOD: lambda row: row[1][2],
+    _Range.VERSION: lambda row: row[1][3],
+}
+
+# -- Requests
+
+
+def check_range(request: _Range) -> None:
+    """Raise etcd's error if a range request is invalid."""
+    if not request.key:
+        raise EtcdError(EMPTY_KEY)
+    if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_KEYS:
+        raise EtcdError(INVALID_SORT)
+
+
+def has_filters(request: _Range) -> bool:
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+
+
+def is_in_key_order(request: _Range) -> bool:
+    return request.sort_target == _Range.KEY and request.sort_order != _Range.DESCEND
+
+
+def moment_of(request: _Range, machine: StateMachine) -> Moment:
+    """Return the state that a range outside a transaction reads, or raise CallError."""
+    if request.revision <= 0:
+        return Moment(machine.revision)
+    require(machine.refuse_revision(request.revision))
+    return Moment(request.revision)
+
+
+# -- Selecting and sorting keys
+
+
+def in_batches(rows: list[Row]) -> Iterator[list[Row]]:
+    """Split rows into batches of at most `BATCH_KEYS` keys and about `LARGE_BYTES` of values."""
+    sizes = [0, *accumulate([len(record[0]) for _, record in rows])]
+    start = 0
+    while start < len(rows):
+        end = min(bisect_left(sizes, sizes[start] + LARGE_BYTES), start + BATCH_KEYS)
+        yield rows[start:end]
+        start = end
+
+
+class Selection:
+    """The keys that a range request selects, in the requested order."""
+
+    def __init__(self, space: Workspace, request: _Range, moment: Moment) -> None:
+        self._space, self._request = space, request
+        self._read = RangeRead(request.key, request.range_end, moment)
+        self._left = request.limit if request.limit > 0 else sys.maxsize
+        self.more = False
+        """Whether keys were left out at the end."""
+
+    @property
+    def count(self) -> int:
+        """The number of keys in the range, regardless of the filters and the limit."""
+        return self._read.count or 0
+
+    def batches(self) -> Iterator[list[Row]]:
+        """Yield the keys up to the limit. The caller may pause after any batch, even if empty."""
+        for rows in self._scanned() if is_in_key_order(self._request) else self._sorted():
+            if len(rows) > self._left:
+                self.more = True
+                yield rows[: self._left]
+                return
+            self._left -= len(rows)
+            yield rows
+
+    def _scanned(self) -> Iterator[list[Row]]:
+        request, read = self._request, self._read
+        is_filtered = has_filters(request)
+        ignores_values = request.keys_only and request.sort_target != _Range.VALUE
+        size = 0 if request.count_only else BATCH_KEYS
+        if is_in_key_order(request) and not is_filtered:
+            size = min(size, self._left + 1)
+        while not read.is_done if size else read.count is None:
+            rows = self._space.machine.read_range(read, size)
+            if rows is None:
+                raise HistoryLostError
+            if is_filtered:
+                rows = self._filtered(rows)
+            yield from in_batches(rows) if rows and not ignores_values else (rows,)
+
+    def _filtered(self, rows: list[Row]) -> list[Row]:
+        request = self._request
+        min_create, max_create = request.min_create_revision, request.max_create_revision or inf
+        min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or inf
+        return [
+            row
+            for row in rows
+            if min_create <= row[1][1] <= max_create and min_mod <= row[1][2] <= max_mod
+        ]
+
+    def _sorted(self) -> Iterator[list[Row]]:
+        """Sort each batch on its own, and merge these runs. Equal values stay in key order."""
+        request, space = self._request, self._space
+        key, reverse = _SORT_KEYS[request.sort_target], request.sort_order == _Range.DESCEND
+        runs: list[list[Row]] = []
+        held = kept = 0
+        for rows in self._scanned():
+            if run := sorted(rows, key=key, reverse=reverse)[: self._left + 1]:
+                runs.append(run[::-1])
+                held += self._bytes_of(run)
+                space.sorted_rows += len(run)
+            if request.limit <= 0 and held > space.max_bytes:
+                raise space.too_large()
+            yield []
+            if (
+                request.limit > 0
+                and held > min(2 * kept, kept + space.max_bytes // 4) + LARGE_BYTES
+            ):
+                best: list[Row] = []
+                kept = 0
+                for part in self._merged(runs):
+                    best += part
+                    kept += self._bytes_of(part)
+                    if kept > space.max_bytes:
+                        self._left = min(self._left, len(best) - 1)
+                    if len(best) > self._left:
+                        break
+                    yield []
+                best.reverse()
+                runs, held, space.sorted_rows = [best], kept, len(best)
+        for part in self._merged(runs):
+            space.sorted_rows -= len(part)
+            yield part
+
+    def _merged(self, runs: list[list[Row]]) -> Iterator[list[Row]]:
+        """Merge runs that are stored in reverse, and free their rows on the way."""
+        request, with_values = self._request, not self._request.keys_only
+        key, reverse = _SORT_KEYS[request.sort_target], request.sort_order == _Range.DESCEND
+        rows: list[Row] = []
+        size = 0
+        for row in merge(*map(_drained, runs), key=key, reverse=reverse):
+            rows.append(row)
+            size += with_values and len(row[1][0])
+            if len(rows) == BATCH_KEYS or size >= LARGE_BYTES:
+                yield rows
+                rows, size = [], 0
+        yield rows
+
+    def _bytes_of(self, rows: list[Row]) -> int:
+        values = 0 if self._request.keys_only else sum([len(record[0]) for _, record in rows])
+        return values + sum([len(key) for key, _ in rows]) + SORTED_ROW_BYTES * len(rows)
+
+
+def _drained(run: list[Row]) -> Iterator[Row]:
+    while run:
+        yield run.pop()
+
+
+# -- Responses
+
+
+def add_rows(add: Callable[[], Any], rows: Sequence[Row], *, with_values: bool = True) -> None:
+    """Copy rows into the `KeyValue` messages that `add` returns."""
+    for key, record in rows:
+        entry = add()
+        entry.key = key
+        value, entry.create_revision, entry.mod_revision, entry.version, lease = record
+        if with_values:
+            entry.value = value
+        if lease:
+            entry.lease = lease
+
+
+def build_range(
+    space: Workspace, request: _Range, moment: Moment, response: kv_pb2.RangeResponse
+) -> Building:
+    """Answer a range request. `response` holds the header.
+
+    If the keys exceed the size limit, a request with a limit gets fewer keys, and others fail.
+    """
+    selection, with_values = Selection(space, request, moment), not request.keys_only
+    encoded = EncodedResponse()
+    for rows in selection.batches():
+        if rows:
+            part = kv_pb2.RangeResponse()
+            add_rows(part.kvs.add, rows, with_values=with_values)
+            data = part.SerializeToString()
+            if space.encoded_bytes + len(data) > space.max_bytes:
+                if request.limit <= 0 or not encoded.size:
+                    raise space.too_large()
+                selection.more = True
+                break
+            space.encoded_bytes += len(data)
+            encoded.add(data)
+        yield
+    space.sorted_rows = 0
+    response.count, response.more = selection.count, selection.more
+    encoded.add(response.SerializeToString())
+    return encoded
