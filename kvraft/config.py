@@ -15,6 +15,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
+from kvraft.consensus.interface import Frontends
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import (
@@ -375,6 +376,16 @@ class ServerConfig:
     def is_single(self) -> bool:
         """Whether this node starts as a single-node cluster."""
         return not self.peers and self.join is None
+
+    @property
+    def frontends(self) -> Frontends:
+        """How clients connect to this node. grpcio's server cannot share its port with HTTP."""
+        port, http = 0, self.http_listen
+        if http is not None and self.grpc_server is GrpcServerKind.NGHTTP2:
+            port = parse_address(self.advertise, option="--advertise").port
+        elif http is not None and http.host in (*EVERY_ADDRESS, self.listen.host):
+            port = http.port
+        return Frontends(self.client_tls is not None, port)
 
     @property
     def addresses(self) -> Addresses:

@@ -72,6 +72,7 @@ class Method:
         self.is_etcd = False
         """Whether the method has etcd's message sizes, and clients that repeat cancelled writes."""
         self.request: Any = GetMessageClass(descriptor.input_type)
+        self.response: Any = GetMessageClass(descriptor.output_type)
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
         self.encode: Callable[[Any], bytes] = bytes if is_encoded else _SERIALIZE

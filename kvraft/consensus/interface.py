@@ -119,6 +119,14 @@ class TermStart(NamedTuple):
     """Checksum of the entry after this one, used to detect diverged logs; 0 if unknown."""
 
 
+class Frontends(NamedTuple):
+    """How clients connect to a node, in addition to the node's client address."""
+
+    has_tls: bool
+    http_port: int
+    """The port on the client address's host at which the node serves HTTP; 0 if there is none."""
+
+
 @dataclass(frozen=True, slots=True)
 class Hello:
     """The handshake message that each node sends when a peer connection opens.
@@ -168,6 +176,8 @@ class Hello:
     """Whether the sender can parse error codes in a refusal. Releases 0.1 to 0.3 cannot."""
     is_copy: bool = False
     """Whether the sender runs on a copy of its data directory, and waits for a new disk ID."""
+    frontends: Frontends | None = None
+    """None for releases 0.1 to 0.3, which do not serve the etcd API."""
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether `disk_id` is the sender's current disk ID or its pending new ID."""

@@ -25,6 +25,7 @@ from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
+from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import COMPRESSED
 from kvraft.problems import COPY_ADVICE
 from kvraft.storage.directory import DataDirectory, identity_of
@@ -53,6 +54,10 @@ UNPACKED_OR_ANOTHER = (
     f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
 )
 """Advice shown for a damaged backup file, in place of the usual advice to rejoin the cluster."""
+IMPORT = (
+    "restore it with `etcdutl snapshot restore`, start etcd on it, and copy the keys with "
+    "`kvraft import`"
+)
 GONE = (
     "the data in %s is gone: it was deleted, moved or unmounted while the node was running; put "
     "it back, or start the node with --rejoin if other members have the data"
@@ -374,7 +379,9 @@ def _origin_of(backup: SnapshotFile) -> int:
 
 def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
     """Read a backup and its state. Raises DamagedFile if it is incomplete or not a backup."""
-    head = disk.read(path, 0, max(map(len, COMPRESSED)))
+    head = disk.read(path, 0, max(etcd_snapshot.HEAD_BYTES, *map(len, COMPRESSED)))
+    if etcd_snapshot.is_etcd_database(head):
+        raise StorageError(f"{path} is a snapshot of etcd, whose format kvraft cannot read", IMPORT)
     for start, program in COMPRESSED.items():
         if head.startswith(start):
             raise StorageError(f"{path} is compressed with {program}", "unpack it first")

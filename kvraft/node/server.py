@@ -47,6 +47,7 @@ from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
+from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import limits_within, log_tail_bytes
@@ -160,6 +161,7 @@ class Server:
         )
         self._served = AddressMonitor((listen, *for_http), self._move)
         self._compose(loop)
+        members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
         services = Services(
             self._replica,
             requests=self._limits,
@@ -167,7 +169,7 @@ class Server:
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
-            etcd=EtcdServices,
+            etcd=partial(EtcdServices, members=members.directory),
         )
         http = self._build_http(services) if for_http else None
         service = self._build_grpc(services, str(listen), http)
@@ -187,7 +189,7 @@ class Server:
         if http is not None:
             await self._start_http(http)
         logger.info("serving clients on %s, %s", service.address, peers)
-        watches = (self._certificates, self._settings, self._served)
+        watches = (self._certificates, self._settings, self._served, members)
         monitoring = [asyncio.create_task(each.run()) for each in watches]
         await self._stop.wait()
         for task in monitoring:
@@ -330,6 +332,7 @@ class Server:
             memory_limit=memory_limit,
             addresses=config.addresses,
             bootstrap_size=0 if config.rejoin else len(config.peers) or 1,
+            frontends=config.frontends,
         )
         return RaftEngine(
             config.name,

@@ -83,6 +83,8 @@ class Node(Protocol):
     """The state machine, for reading only. Do not cache it: a snapshot install replaces it."""
     leader: str | None
     """The name of the leader, or None if this node knows no leader."""
+    leader_term: int
+    """The newest term in which this node has known a leader since it started; otherwise 0."""
     watches: WatchHub
     locks: LockHub
     retries: Retries

@@ -239,6 +239,7 @@ class Replica:
         self._majority_at = self._started_at - idle_s
         """Time of the last contact with a quorum. At startup, the last disk write is used."""
         self.leader: str | None = None
+        self.leader_term = 0
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
         self._stopping = False
@@ -628,21 +629,23 @@ class Replica:
         self.contention.replaced(self.machine.places())
         self._members_changed()
 
-    def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
+    def on_leading(self, term: int) -> None:
         """Start proposing entries, now that this leader has applied an entry of its own term."""
         self._leading, self.leader = self._build_leader_state(self.now()), self.name
+        self.leader_term = term
         # Enforce the members' memory limits now, instead of at the next periodic check.
         self._update_limits()
         self.retries.on_leader()
         self._environment.wake()
 
-    def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
+    def on_following(self, leader: str | None, term: int, reason: str) -> None:
         """Drop the leader state, and fail the queued commands, which were never proposed."""
         now, led = self.now(), self._leading
         self.leader, self._leading, self._has_accepted = leader, None, False
         if leader is None:
             self._leader_lost_at = now
         else:
+            self.leader_term = term
             self.retries.on_leader()
         self._forwarder.on_following(leader, now)
         if led:

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from kvraft.formats import etcd_snapshot
 from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
@@ -161,7 +162,8 @@ def verifying(disk: Reader, path: str) -> Iterator[SnapshotFile]:
 
 
 def _described(disk: Reader, path: str) -> SnapshotFile:
-    size = disk.size(path)
+    size, tail = disk.size(path), etcd_snapshot.TAIL_BYTES
+    size = etcd_snapshot.backup_size(size, disk.read(path, max(size - tail, 0), tail))
     head = disk.read(path, 0, _HEADER.size + META_BYTES + _CHECKSUM.size)
     index, term, meta = _read_header(path, head)
     at = size - _FOOTER_BYTES

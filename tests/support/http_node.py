@@ -93,14 +93,18 @@ async def answer(client: h11.Connection, reader: asyncio.StreamReader) -> Answer
 
 @asynccontextmanager
 async def serving(
-    limits: HttpLimits | None = None, names: tuple[str, ...] = ("n1",), tls=None, node=None
+    limits: HttpLimits | None = None,
+    names: tuple[str, ...] = ("n1",),
+    tls=None,
+    node=None,
+    **options,
 ):
-    """A node of a formed cluster, which serves both ports."""
+    """A node of a formed cluster, which serves both ports. `options` go to `Services`."""
     steady()
     if node is None:
         node = ScriptedNode()
         node.form()
-    grpc = Nghttp2Server(Services(node, limits=LIGHT), "127.0.0.1:0")
+    grpc = Nghttp2Server(Services(node, limits=LIGHT, **options), "127.0.0.1:0")
     await grpc.start()
     http = HttpServer(grpc.services, names, limits)
     address = await http.start("127.0.0.1", 0, tls)

@@ -52,7 +52,7 @@ class ScriptedNode:
     def __init__(self, name: str = "n1") -> None:
         self.name = name
         self.machine = StateMachine()
-        self.term = 7
+        self.term = self.leader_term = 7
         self.leader: str | None = name
         self.cluster_name = ""
         self.reachable = True

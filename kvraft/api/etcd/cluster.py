@@ -1,9 +1,194 @@
-"""etcd's Cluster service."""
+"""etcd's Cluster service. Membership changes pass the same safety checks as kvraft's own API."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
 
 from kvraft.api.calls import Calls
-from kvraft.api.etcd.headers import Headers
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
+from kvraft.api.etcd.headers import Headers, member_id
+from kvraft.api.members import RETRY_FOR_S, RETRY_INTERVAL_S, peer_addresses, reconfigure
+from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.consensus.transport.framing import read_address
+from kvraft.core.commands import Configure, Outcome, Peer, Reason
+from kvraft.core.members import with_learners, without
+from kvraft.core.results import Refused
+from kvraft.etcd import cluster_pb2
+from kvraft.replica.interface import Node
+
+OVER_HTTP: Final = ("kvraft-protocol", "http")
+"""The JSON gateway adds this pair to the metadata of every request."""
+_FAILED: Final = StatusCode.FAILED_PRECONDITION
+NOT_FOUND: Final = etcd_wording(StatusCode.NOT_FOUND, "member not found")
+BAD_URLS: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "given member URLs are invalid")
+URL_EXISTS: Final = etcd_wording(_FAILED, "Peer URLs already exists")
+NOT_STARTED: Final = etcd_wording(
+    _FAILED, "re-configuration failed due to not enough started members"
+)
+NOT_IN_SYNC: Final = etcd_wording(
+    _FAILED, "can only promote a learner member which is in sync with leader"
+)
+
+
+class Urls(NamedTuple):
+    """The URLs of one member. Each is empty if it is unknown, or if the member has no such port."""
+
+    peer: str = ""
+    grpc: str = ""
+    http: str = ""
+
+
+async def _nobody(_address: str) -> None:
+    """Find no waiting node, because a node without a network cannot dial."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDirectory:
+    """Information about other nodes that is not in the replicated state."""
+
+    urls: Callable[[], Mapping[str, Urls]] = dict
+    """Returns the URLs of the members, by name."""
+    waiting_at: Callable[[str], Awaitable[str | None]] = _nobody
+    """Returns the name of the node that waits with `--join` at a peer address, or None."""
+
+
+def _address_of(urls: Sequence[str]) -> str:
+    """Return the peer address that a request's URLs name."""
+    found = set()
+    for url in urls:
+        scheme, _, address = url.strip().partition("://")
+        try:
+            found.add(str(read_address(address)))
+        except ValueError:
+            raise EtcdError(BAD_URLS) from None
+        if scheme not in ("http", "https") or "/" in address:
+            raise EtcdError(BAD_URLS)
+    if len(found) > 1:
+        raise unimplemented("a member has only one peer address; give a single peer URL")
+    if not found:
+        raise EtcdError(BAD_URLS)
+    return found.pop()
 
 
 class ClusterService:
-    def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._calls, self._headers = calls, headers
+    def __init__(self, calls: Calls, headers: Headers, node: Node, others: MemberDirectory) -> None:
+        """`calls` must not repeat commands: each attempt derives its change from the members."""
+        self._calls, self._headers, self._node, self._others = calls, headers, node, others
+
+    async def _configuration(
+        self, context: RequestContext, options: ReadOptions = LINEARIZABLE
+    ) -> Configure:
+        return await self._calls.gateway.view(context, lambda state: state.configuration, options)
+
+    def _find(self, configuration: Configure, wanted: int) -> Peer:
+        for peer in configuration.peers:
+            if member_id(self._calls.gateway.cluster_id, peer) == wanted:
+                return peer
+        raise EtcdError(NOT_FOUND)
+
+    def _peer_address(self, name: str) -> str:
+        return self._others.urls().get(name, Urls()).peer.partition("://")[2]
+
+    def _listing(self, response: Any, configuration: Configure, context: RequestContext) -> Any:
+        """Add the members to a response, with the client URLs for the caller's protocol."""
+        known, cluster_id = self._others.urls(), self._calls.gateway.cluster_id
+        for peer in sorted(configuration.peers, key=lambda each: member_id(cluster_id, each)):
+            urls = known.get(peer.name, Urls())
+            response.members.add(
+                ID=member_id(cluster_id, peer),
+                name=peer.name,
+                peerURLs=filter(None, [urls.peer]),
+                clientURLs=filter(
+                    None, [urls.http if OVER_HTTP in context.metadata else urls.grpc]
+                ),
+                isLearner=peer.is_learner,
+            )
+        self._headers.fill(response.header, 0)  # etcd reports no revision here
+        return response
+
+    async def _change(
+        self, context: RequestContext, change: Callable[[Configure], Configure | Refused]
+    ) -> Configure:
+        """Change the membership, and return a configuration that includes the change."""
+        try:
+            await reconfigure(self._calls, change, context)
+        except CallError as error:
+            if error.reason is Reason.MEMBER_SILENT and not error.advice:
+                raise EtcdError(NOT_STARTED) from None
+            is_refused = error.reason in (Reason.INVALID, Reason.MEMBER_SILENT)
+            if is_refused and not isinstance(error, EtcdError):
+                text = f"kvraft: {error.message} (see `kvraft member --help`)"
+                raise EtcdError(Wording(_FAILED, text, has_details=False)) from None
+            raise
+        try:
+            return await self._configuration(context)
+        except CallError as error:  # the read's error would claim that nothing has changed
+            raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, error.fact) from None
+
+    async def MemberList(
+        self, request: cluster_pb2.MemberListRequest, context: RequestContext
+    ) -> Any:
+        options = LINEARIZABLE if request.linearizable else ReadOptions(serializable=True)
+        configuration = await self._configuration(context, options)
+        return self._listing(cluster_pb2.MemberListResponse(), configuration, context)
+
+    async def MemberAdd(
+        self, request: cluster_pb2.MemberAddRequest, context: RequestContext
+    ) -> Any:
+        """Add a learner. The request has no name, so the new node must be running already."""
+        address = _address_of(request.peerURLs)
+        present = await self._configuration(context)
+        if any(self._peer_address(peer.name) == address for peer in present.peers):
+            raise EtcdError(URL_EXISTS)
+        name = await self._others.waiting_at(address)
+        if name is None:
+            raise unimplemented(
+                f"cannot add a member without its name, and no node is waiting to join at {address}"
+                "; start the node with --join first, or use `kvraft member add NAME=ADDRESS`"
+            )
+        addresses = peer_addresses({name: address}, self._node.endpoints())
+        changed = await self._change(context, lambda now: with_learners(now, addresses))
+        response = self._listing(cluster_pb2.MemberAddResponse(), changed, context)
+        for member in response.members:
+            if member.name == name:
+                response.member.CopyFrom(member)
+        return response
+
+    async def MemberRemove(
+        self, request: cluster_pb2.MemberRemoveRequest, context: RequestContext
+    ) -> Any:
+        def change(present: Configure) -> Configure | Refused:
+            return without(present, self._find(present, request.ID).name, allow_single=False)
+
+        changed = await self._change(context, change)
+        return self._listing(cluster_pb2.MemberRemoveResponse(), changed, context)
+
+    async def MemberUpdate(
+        self, request: cluster_pb2.MemberUpdateRequest, context: RequestContext
+    ) -> Any:
+        """Confirm a member's recorded address. Only the member itself can announce another."""
+        present = await self._configuration(context)
+        name = self._find(present, request.ID).name
+        if (address := _address_of(request.peerURLs)) != self._peer_address(name):
+            raise unimplemented(
+                f"cannot change the peer address of {name}, because each member announces its own "
+                f"address; restart {name} with --peer-advertise {address}"
+            )
+        return self._listing(cluster_pb2.MemberUpdateResponse(), present, context)
+
+    async def MemberPromote(
+        self, request: cluster_pb2.MemberPromoteRequest, context: RequestContext
+    ) -> Any:
+        """Wait briefly until the member is a voter. The leader promotes learners by itself."""
+        now = self._calls.gateway.now
+        last_at = min(now() + RETRY_FOR_S, context.deadline(self._calls.limits))
+        while True:
+            present = await self._configuration(context)
+            if not self._find(present, request.ID).is_learner:
+                return self._listing(cluster_pb2.MemberPromoteResponse(), present, context)
+            if now() + 2 * RETRY_INTERVAL_S >= last_at:
+                raise EtcdError(NOT_IN_SYNC)
+            await asyncio.sleep(RETRY_INTERVAL_S)

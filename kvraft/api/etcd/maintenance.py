@@ -1,9 +1,198 @@
-"""etcd's Maintenance service."""
+"""etcd's Maintenance service: status, alarms, hashes, snapshots and leadership transfer."""
 
-from kvraft.api.calls import Calls
+import asyncio
+import hashlib
+import zlib
+from contextlib import suppress
+from functools import partial
+from struct import Struct
+from typing import Any, Final, NoReturn
+
+from kvraft.api.backups import Backups
+from kvraft.api.calls import Calls, Send, granted
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, StatusCode, Wording, require
+from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.requests import ReadOptions
+from kvraft.core.commands import Outcome, Reason
+from kvraft.core.etcd_reads import RangeRead
+from kvraft.core.history import Moment
+from kvraft.core.machine import StateMachine
+from kvraft.core.members import voters
+from kvraft.etcd import maintenance_pb2
+from kvraft.formats import etcd_snapshot
+from kvraft.problems import Code
+from kvraft.replica.interface import Node, NodeStatus
+from kvraft.v1 import cluster_pb2, kv_pb2
+
+ETCD_VERSION: Final = "3.6.0"
+"""The version of etcd that kvraft reports. Clients parse it as three numbers to choose features."""
+CATCH_UP_S: Final = 0.25
+"""Time for which a node waits to apply the latest writes before it reports its own state."""
+HASH_STEP_BYTES: Final = 1 << 20
+LOCAL: Final = ReadOptions(serializable=True)
+_NUMBERS: Final = Struct(">IIqqqq")
+_FAILED: Final = StatusCode.FAILED_PRECONDITION
+NOT_LEADER: Final = etcd_wording(_FAILED, "not leader")
+BAD_TRANSFEREE: Final = etcd_wording(_FAILED, "bad leader transferee")
+
+
+def lacks_space(status: NodeStatus) -> bool:
+    """Return whether the leader rejects writes that add data, as far as this node knows."""
+    if 0 < status.state_limit_bytes <= status.state_bytes:
+        return True
+    heard = status.heard.get(status.consensus.leader or "")
+    problems = status.problems if heard is None else heard.report.problems
+    return any(each.code in (Code.MEMORY_LIMIT, Code.LEADER_DISK_LOW) for each in problems)
 
 
 class MaintenanceService:
-    def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._calls, self._headers = calls, headers
+    def __init__(self, calls: Calls, headers: Headers, node: Node, backups: Backups) -> None:
+        self._calls, self._gateway, self._headers = calls, calls.gateway, headers
+        self._node, self._backups = node, backups
+
+    def _with_header(self, response: Any) -> Any:
+        self._headers.fill(response.header, self._gateway.revision)
+        return response
+
+    async def _catch_up(self, context: RequestContext) -> None:
+        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
+
+        An idle follower learns of a commit only with the next heartbeat. Without this step, the
+        nodes would report different revisions and hashes directly after a write.
+        """
+        if self._node.quorum_reachable():
+            with suppress(CallError, TimeoutError):
+                async with asyncio.timeout(CATCH_UP_S):
+                    await self._gateway.view(context, lambda _: None)
+
+    def _alarms(self, status: NodeStatus) -> list[maintenance_pb2.AlarmMember]:
+        """Return the active alarms. An alarm names the leader, which rejects the writes."""
+        member = self._headers.member_id(self._node.leader or self._node.name)
+        alarm = maintenance_pb2.AlarmMember(memberID=member, alarm=maintenance_pb2.NOSPACE)
+        return [alarm] if lacks_space(status) else []
+
+    async def Status(self, _request: object, context: RequestContext) -> Any:
+        """Return this node's status. Works without a quorum."""
+        await self._catch_up(context)
+        status, leader = self._node.status(), self._headers.member_id(self._node.leader)
+        seen, size = status.consensus, max(status.state_bytes, 1)  # etcdctl divides by the size
+        errors = [f"memberID:{each.memberID} alarm:NOSPACE" for each in self._alarms(status)]
+        response = maintenance_pb2.StatusResponse(
+            version=ETCD_VERSION,
+            dbSize=size,
+            leader=leader,
+            raftIndex=seen.commit_index,
+            raftTerm=seen.term,
+            raftAppliedIndex=seen.applied_index,
+            errors=errors if leader else ["etcdserver: no leader", *errors],
+            dbSizeInUse=size,
+            isLearner=seen.name in seen.learners,
+            storageVersion=ETCD_VERSION,
+            dbSizeQuota=status.state_limit_bytes,
+            downgradeInfo=maintenance_pb2.DowngradeInfo(),
+        )
+        return self._with_header(response)
+
+    async def Alarm(self, request: maintenance_pb2.AlarmRequest, context: RequestContext) -> Any:
+        """List the alarms. An alarm is a condition of the store, so no request can change it."""
+        await self._gateway.view(context, lambda _: None)
+        response, active = maintenance_pb2.AlarmResponse(), self._alarms(self._node.status())
+        named = [each for each in active if each.alarm == request.alarm]
+        if request.action == request.GET:
+            response.alarms.extend(named if request.alarm else active)
+        elif request.action == request.ACTIVATE and request.alarm:
+            raise unimplemented("an alarm cannot be raised by request; NOSPACE is automatic")
+        elif request.action == request.DEACTIVATE and named:
+            text = (
+                "kvraft: cannot disarm the alarm, because the store still lacks space; the alarm "
+                "ends by itself once there is room, and `kvraft status` shows what to do"
+            )
+            raise EtcdError(Wording(_FAILED, text, has_details=False))
+        return self._with_header(response)
+
+    async def Defragment(self, _request: object, _context: RequestContext) -> Any:
+        """Succeed at once, because the log and the snapshots have no free pages to reclaim."""
+        return maintenance_pb2.DefragmentResponse()
+
+    async def Hash(self, _request: object, context: RequestContext) -> Any:
+        hashed = await self.HashKV(maintenance_pb2.HashKVRequest(), context)
+        return maintenance_pb2.HashResponse(header=hashed.header, hash=hashed.hash)
+
+    async def HashKV(self, request: maintenance_pb2.HashKVRequest, context: RequestContext) -> Any:
+        """Hash the keys as of a revision. Unlike etcd's hash, this one covers no older versions."""
+        await self._catch_up(context)
+        revision = request.revision if request.revision > 0 else self._gateway.revision
+        floor = await self._gateway.view(context, partial(_floor_below, revision), LOCAL)
+        checksum = await self._checksum(context, RangeRead(b"\0", b"\0", Moment(revision)))
+        response = maintenance_pb2.HashKVResponse(
+            hash=checksum, compact_revision=floor, hash_revision=revision
+        )
+        return self._with_header(response)
+
+    async def _checksum(self, context: RequestContext, read: RangeRead) -> int:
+        """Return the CRC-32 of a range's keys. Other tasks run between the steps."""
+        checksum = size = 0
+        while not read.is_done:
+            await asyncio.sleep(0)
+            rows = await self._gateway.view(context, lambda state: state.read_range(read), LOCAL)
+            if rows is None:
+                text = "the revision left the history while it was being hashed"
+                raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text)
+            for key, (value, *numbers) in rows:
+                head = _NUMBERS.pack(len(key), len(value), *numbers) + key
+                checksum, size = zlib.crc32(value, zlib.crc32(head, checksum)), size + len(value)
+                if size >= HASH_STEP_BYTES:
+                    size = 0
+                    await asyncio.sleep(0)
+        return checksum
+
+    async def Snapshot(self, _request: object, context: RequestContext, send: Send[Any]) -> None:
+        """Stream a kvraft backup with etcd's trailer. As in etcd, this works without a quorum."""
+        digest, padding, left = hashlib.sha256(), b"", 0
+
+        async def send_blob(blob: bytes) -> None:
+            nonlocal left
+            left = max(left - len(blob), 0)
+            digest.update(blob)
+            response = maintenance_pb2.SnapshotResponse
+            await send(response(remaining_bytes=left, blob=blob, version=ETCD_VERSION))
+
+        async def forward(part: cluster_pb2.SnapshotResponse) -> None:
+            nonlocal padding, left
+            if part.total_bytes:
+                padding = etcd_snapshot.padding(part.total_bytes)
+                left = part.total_bytes + len(padding)
+            await send_blob(part.chunk)
+
+        request = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
+        await self._backups.send(request, context, forward)
+        await send_blob(padding)
+        await send_blob(digest.digest())
+
+    async def MoveLeader(
+        self, request: maintenance_pb2.MoveLeaderRequest, context: RequestContext
+    ) -> Any:
+        node = self._node
+        if not self._gateway.is_leader:
+            raise EtcdError(NOT_LEADER)
+        by_id = {self._headers.member_id(name): name for name in voters(node.machine.configuration)}
+        if (name := by_id.get(request.targetID)) is None:
+            raise EtcdError(BAD_TRANSFEREE)
+        if name != node.name:
+            deadline = context.deadline(self._calls.limits)
+            await granted(partial(node.transfer_leadership, name, deadline))
+        return maintenance_pb2.MoveLeaderResponse()
+
+    async def Downgrade(self, _request: object, _context: RequestContext) -> NoReturn:
+        raise unimplemented(
+            "a cluster cannot return to an older version; to keep the way back open, run "
+            "`kvraft upgrade hold` before you upgrade the nodes"
+        )
+
+
+def _floor_below(revision: int, state: StateMachine) -> int:
+    """Return the revision of the last compaction; raise CallError unless `revision` is readable."""
+    require(state.refuse_revision(revision))
+    return state.etcd_floor

@@ -7,7 +7,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from kvraft.api.calls import Answering, Calls
 from kvraft.api.errors import CallError
 from kvraft.api.etcd.auth import AuthService
-from kvraft.api.etcd.cluster import ClusterService
+from kvraft.api.etcd.cluster import ClusterService, MemberDirectory
 from kvraft.api.etcd.elections import ElectionService
 from kvraft.api.etcd.errors import unimplemented, wording_for
 from kvraft.api.etcd.gateway import FENCED_METHODS, METADATA_KEYS, EtcdGateway
@@ -34,7 +34,9 @@ from kvraft.replica.interface import Node
 class EtcdServices:
     """The etcd services of one node. Pass this class to `Services` as its `etcd` argument."""
 
-    def __init__(self, services: Services, node: Node) -> None:
+    def __init__(
+        self, services: Services, node: Node, members: MemberDirectory | None = None
+    ) -> None:
         self._services = services
         limits, requests = services.limits, services.calls.requests
         self._gateway = EtcdGateway(node, limits, requests, takes_fences=True)
@@ -49,8 +51,8 @@ class EtcdServices:
         locks = LockService(calls, headers)
         elections = ElectionService(calls, headers)
 
-        cluster = ClusterService(calls, headers)
-        maintenance = MaintenanceService(calls, headers)
+        cluster = ClusterService(services.calls, headers, node, members or MemberDirectory())
+        maintenance = MaintenanceService(calls, headers, node, services.backups)
         auth = AuthService(calls, headers)
 
         self.methods = {

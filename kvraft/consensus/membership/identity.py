@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from kvraft.consensus.interface import Committed, TermStart
+from kvraft.consensus.interface import Committed, Frontends, TermStart
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 
@@ -41,6 +41,7 @@ class NodeIdentity:
     addresses: Addresses = field(default_factory=Addresses)
     bootstrap_size: int = 0
     """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
+    frontends: Frontends | None = None
 
 
 class Directory(Protocol):

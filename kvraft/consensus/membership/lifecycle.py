@@ -150,6 +150,7 @@ class Membership:
             address=identity.addresses.own or (listed.address if listed else ""),
             reads_codes=True,
             is_copy=identity.metadata.move == Move.UNCONFIRMED and bool(identity.next_disk_id),
+            frontends=identity.frontends,
         )
 
     # -- the permissions of peers

@@ -18,6 +18,7 @@ from zlib import crc32
 from kvraft.consensus.interface import (
     Committed,
     EventSink,
+    Frontends,
     Hello,
     LinkListener,
     ProtocolError,
@@ -50,6 +51,7 @@ _MEMBER = struct.Struct(">QB")  # a member's disk ID and the length of its name,
 _TAG = struct.Struct(">BB")  # tag and length of an optional field, added in release 0.3
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
 _LEARNERS = 16  # one byte for each learner: its position in the sorted list of members
+_FRONTENDS = 17  # one byte for TLS, and two for the HTTP port
 _CONFIGURED, _LEARNER, _READS_CODES, _COPY = 1, 2, 4, 8
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
@@ -182,6 +184,7 @@ def _tagged(hello: Hello) -> bytes:
         _ADDRESS: _bounded("address", hello.address, MAX_ADDRESS_BYTES),
         _MEANT_FOR: _bounded("node name", hello.meant_for, MAX_NAME_BYTES),
         _LEARNERS: bytes(at for at, it in enumerate(sorted(hello.members)) if it in hello.learners),
+        _FRONTENDS: b"" if hello.frontends is None else struct.pack(">?H", *hello.frontends),
     }
     return b"".join(_TAG.pack(tag, len(data)) + data for tag, data in fields.items() if data)
 
@@ -241,7 +244,7 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
         fields = _read_tagged(data, at + starts * _START.size)
     except struct.error:
         raise ProtocolError("the handshake is shorter than its length fields say") from None
-    flags = int.from_bytes(fields.get(_FLAGS_OF_NODE, b""))
+    flags, served = int.from_bytes(fields.get(_FLAGS_OF_NODE, b"")), fields.get(_FRONTENDS)
     return replace(
         hello,
         memory_limit=mebibytes << 20,
@@ -257,6 +260,7 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
         meant_for=_text(fields.get(_MEANT_FOR, b"")),
         reads_codes=bool(flags & _READS_CODES),
         is_copy=bool(flags & _COPY),
+        frontends=Frontends(bool(served[0]), int.from_bytes(served[1:3])) if served else None,
     )
 
 

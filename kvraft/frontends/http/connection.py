@@ -33,8 +33,8 @@ class HttpLimits:
     """Maximum size of an HTTP request line and headers together. A 2 KiB key needs up to 6 KiB when
     percent-encoded, and proxies add cookies.
     """
-    body_bytes: int = 3 << 19
-    """Maximum size of an HTTP request body. The largest allowed value fits, even as base64."""
+    body_bytes: int = 3 << 20
+    """Maximum size of an HTTP request body. The largest allowed request fits, even as base64."""
     handshake_s: float = 10.0
     """Time allowed for a TLS handshake on the HTTP port, excluding any wait for the node."""
     head_s: float = 5.0
@@ -86,9 +86,7 @@ class Request:
     def begin(self, status: int, headers: Headers) -> None:
         """Send the status line and headers of a streamed response."""
         self.is_begun = True
-        lines = [*headers, ("Date", formatdate(usegmt=True))]
-        head = h11.Response(status_code=status, headers=lines, reason=_phrase(status))
-        self.connection.send(head)
+        self.connection.send(self.connection.head(status, headers))
 
     async def write(self, data: bytes) -> None:
         """Send part of a streamed response; raise ClientGoneError if the client stops reading."""
@@ -98,8 +96,8 @@ class Request:
 
 Answer = Callable[[Request], Awaitable[Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
-Refusal = Callable[[int, str], Response]
-"""Builds the error response to malformed HTTP, given a status and an explanation."""
+Refusal = Callable[[int, str, str], Response]
+"""Builds the error response to malformed HTTP from a status, an explanation and any target."""
 
 
 class Connection(asyncio.Protocol):
@@ -114,6 +112,7 @@ class Connection(asyncio.Protocol):
         self._budget = budget
         self._served_bytes = 0
         """Size of the current request's body, and of the input that has followed it."""
+        self._held_bytes = 0
         self._answer = answer
         self._refusal = refusal
         self._others = others
@@ -143,6 +142,7 @@ class Connection(asyncio.Protocol):
         """Cancel the task of the current request, whose response can no longer be sent."""
         del exc
         self._others.discard(self)
+        self._held_bytes = 0
         self._budget.record(self, 0)
         self._end_after(None)
         self._room.set()
@@ -186,11 +186,17 @@ class Connection(asyncio.Protocol):
 
     def _charge(self) -> None:
         """Count an unfinished request or an unread response against the node's memory budget."""
-        size = len(self._body)
+        size = len(self._body) + self._held_bytes
         if not self._room.is_set():  # the handler holds a second copy of the response
             size += self._served_bytes + 2 * self._transport.get_write_buffer_size()
         self._budget.record(self, size)
         self._budget.enforce()
+
+    def hold(self, size: int) -> None:
+        """Count the part of a response that its handler has not written yet against the budget."""
+        if size or self._held_bytes:
+            self._held_bytes = size
+            self._charge()
 
     def close_after_response(self) -> None:
         """Announce in the next response that the connection closes, and close it afterwards."""
@@ -286,7 +292,8 @@ class Connection(asyncio.Protocol):
         """Reject malformed HTTP, and close the connection because its framing is lost."""
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             self._is_last = True
-            self._write_whole(self._refusal(status, why))
+            target = "" if self._head is None else self._head.target.decode("ascii")
+            self._write_whole(self._refusal(status, why, target))
         # Closing at once while the client is still sending could discard the error response.
         self._is_refused = True
         self._end_after(self._limits.gone_s)
@@ -300,6 +307,13 @@ class Connection(asyncio.Protocol):
             self._timer = asyncio.get_running_loop().call_later(seconds, self._transport.abort)
 
     # -- writing
+
+    def head(self, status: int, headers: Headers) -> h11.Response:
+        """Return the status line and all headers of the next response."""
+        lines = [*headers, ("Date", formatdate(usegmt=True))]
+        if self._is_last:
+            lines.append(("Connection", "close"))
+        return h11.Response(status_code=status, headers=lines, reason=_phrase(status))
 
     def send(self, event: h11.Event) -> None:
         data = self._http.send(event)
@@ -336,13 +350,9 @@ class Connection(asyncio.Protocol):
 
     def _write_whole(self, response: Response, *, with_body: bool = True) -> None:
         status, headers, body = response
-        lines = [*headers, ("Date", formatdate(usegmt=True))]
         if status not in (204, 304):  # these statuses have neither a body nor a Content-Length
-            lines.append(("Content-Length", str(len(body))))
-        if self._is_last:
-            lines.append(("Connection", "close"))
-        head = h11.Response(status_code=status, headers=lines, reason=_phrase(status))
-        parts = [self._http.send(head)]
+            headers = (*headers, ("Content-Length", str(len(body))))
+        parts = [self._http.send(self.head(status, headers))]
         if body and with_body:
             parts.append(self._http.send(h11.Data(data=body)))
         parts.append(self._http.send(h11.EndOfMessage()))

@@ -15,6 +15,7 @@ from kvraft.api.errors import CallError
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Outcome, Reason
+from kvraft.frontends.http import etcd
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     FOR_DATA,
@@ -52,6 +53,7 @@ HEALTH: Final = ("/livez", "/readyz")
 """Health check paths. They also accept OPTIONS, which HAProxy sends by default."""
 OPEN_PATHS: Final = (*HEALTH, "/metrics")
 """Paths that reveal no stored data."""
+MONITORING_PATHS: Final = (*OPEN_PATHS, etcd.HEALTH_PATH)
 USUAL_PORTS: Final = ("", "80", "443")
 """Ports that the Origin check treats as equal, because browsers and proxies omit or add them."""
 
@@ -81,6 +83,26 @@ def is_address(host: str) -> bool:
     except ValueError:
         return host == "localhost" or host.endswith(".localhost")
     return True
+
+
+def media_type(request: Request) -> str:
+    return request.headers.get("content-type", "").partition(";")[0].strip().lower()
+
+
+def require_same_origin(request: Request, origin: str) -> None:
+    """Reject a request from a page on any other origin, without the allowances for proxies.
+
+    A browser sends a form or plain text to any server without a CORS preflight request, so no other
+    check stops a page that a neighbouring port or a proxy's host name serves.
+    """
+    headers = request.headers
+    is_same = origin.lower() == headers.get("host", "").lower()
+    if not is_same or headers.get("sec-fetch-site", "same-origin") != "same-origin":
+        text = (
+            f"Origin {headers['origin']!r} is not exactly this server's origin; send the request "
+            f"with Content-Type: {JSON_TYPE}"
+        )
+        raise invalid(text, 403)
 
 
 # -- The web console's static files
@@ -176,6 +198,11 @@ class HttpServer:
             "/livez": self._livez,
             "/readyz": self._readyz,
         }
+        self._etcd: Route | None = None
+        if services.etcd is not None:
+            gateway = etcd.JsonGateway(services, services.etcd.methods)
+            self._routes |= {etcd.VERSION_PATH: gateway.version, etcd.HEALTH_PATH: gateway.health}
+            self._etcd = gateway.call
 
     def connection(self) -> Connection:
         """Create the protocol of a new connection that may use all routes."""
@@ -243,7 +270,7 @@ class HttpServer:
         try:
             response = await self._through_handover(serve, request)
         except (CallError, ProblemError) as error:
-            response = problem_of(error, self._services).response()
+            response = self._failure(request, error)
             if isinstance(error, CallError) and error.reason is Reason.NO_QUORUM:
                 # Through a load balancer, a new connection may reach a node that has a quorum.
                 request.connection.close_after_response()
@@ -253,18 +280,25 @@ class HttpServer:
             logger.exception("HTTP: %s %.200r failed", request.method, request.path)
             if request.is_begun:
                 raise ClientGoneError from error
-            response = ProblemError(
-                500, "INTERNAL", "see the node's log", outcome="UNKNOWN"
-            ).response()
+            bug = ProblemError(500, "INTERNAL", "see the node's log", outcome="UNKNOWN")
+            response = self._failure(request, bug)
         if response is None:
             return None
         return _safe(
             response._replace(headers=(*response.headers, *of_cluster(self._gateway.cluster_id)))
         )
 
+    def _failure(self, request: Request, error: CallError | ProblemError) -> Response:
+        if request.path.startswith(etcd.PREFIXES):
+            return etcd.error_response(error)
+        return problem_of(error, self._services).response()
+
     async def _through_handover(self, serve: Route, request: Request) -> Response | None:
         """Serve a request, and repeat it briefly if a change of leader has rejected it."""
-        target = request.target.partition("?")[2]
+        if request.path.startswith(etcd.PREFIXES):  # the etcd API waits for a leader by itself
+            return await serve(request, Query(""))
+        # etcd's /health allows a parameter to be repeated, and parses the query by itself.
+        target = "" if request.path == etcd.HEALTH_PATH else request.target.partition("?")[2]
         for _ in range(HANDOVER_RETRIES):
             try:
                 return await serve(request, Query(target))
@@ -283,8 +317,9 @@ class HttpServer:
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
         path = request.path
-        if path not in OPEN_PATHS:
-            text = f"this port serves only {', '.join(OPEN_PATHS)}; use the --http-listen port"
+        if path not in MONITORING_PATHS:
+            paths = ", ".join(MONITORING_PATHS)
+            text = f"this port serves only {paths}; use the --http-listen port"
             raise ProblemError(404, "PATH_NOT_FOUND", text)
         return await self._route(request, path)(request, query)
 
@@ -315,6 +350,8 @@ class HttpServer:
                 "the proxy's name with --http-host"
             )
             raise invalid(text, 403)
+        if path.startswith(etcd.PREFIXES) and media_type(request) != JSON_TYPE:
+            require_same_origin(request, address)
 
     def _route(self, request: Request, path: str) -> Route:
         found = self._routes.get(path)
@@ -325,6 +362,8 @@ class HttpServer:
             return self._capabilities
         if path == KEYS or path.startswith(f"{KEYS}/"):
             return self._keys.answer
+        if self._etcd is not None and path.startswith(etcd.PREFIXES):
+            return self._etcd
         return self._call if path.startswith("/kvraft.") else self._page
 
     async def _capabilities(self, request: Request, _query: Query) -> Response:
@@ -334,8 +373,7 @@ class HttpServer:
 
     async def _call(self, request: Request, query: Query) -> Response:
         require_method(request, "POST")
-        kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        if kind != JSON_TYPE:  # requiring JSON makes browsers send a CORS preflight request
+        if (kind := media_type(request)) != JSON_TYPE:  # JSON needs a CORS preflight request
             raise invalid(f"Content-Type: must be {JSON_TYPE}, got {kind!r}", 415)
         return await self._rpcs.call_json(request, query)
 
@@ -377,14 +415,16 @@ def _safe(response: Response) -> Response:
     return response._replace(headers=(*response.headers, *(() if is_page else FOR_DATA), *SAFE))
 
 
-def _refusal(status: int, why: str) -> Response:
+def _refusal(status: int, why: str, target: str) -> Response:
     if why.startswith("illegal request line"):
         why = (
             "illegal request line; spaces and non-ASCII characters must be percent-encoded, "
             "as in /v1/kv/caf%C3%A9"
         )
     reason = Reason.TOO_LARGE if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE else Reason.INVALID
-    return _safe(ProblemError(status, reason.value, why).response())
+    error = ProblemError(status, reason.value, why)
+    is_etcd = target.startswith(etcd.PREFIXES)
+    return _safe(etcd.error_response(error) if is_etcd else error.response())
 
 
 def _text(status: int, text: str) -> Response:

@@ -1,0 +1,332 @@
+"""etcd's JSON gateway: the methods of the etcd API under /v3, and /version and /health."""
+
+import asyncio
+import re
+from collections import deque
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from time import perf_counter
+from typing import Any, Final
+from urllib.parse import parse_qs
+
+from google.protobuf.message import Message
+
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.etcd.cluster import OVER_HTTP
+from kvraft.api.etcd.errors import EtcdError, etcd_wording, wording_of
+from kvraft.api.etcd.maintenance import ETCD_VERSION, lacks_space
+from kvraft.api.services import Method, Services
+from kvraft.frontends.http.calls import (
+    FOR_DATA,
+    JSON_TYPE,
+    SAFE,
+    ProblemError,
+    Query,
+    converted,
+    of_cluster,
+    require_method,
+    to_json,
+)
+from kvraft.frontends.http.connection import Headers, Request, Response
+from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
+from kvraft.frontends.metadata import context_of
+
+PREFIXES: Final = ("/v3/", "/v3beta/")
+VERSION_PATH: Final = "/version"
+HEALTH_PATH: Final = "/health"
+_BY_SERVICE: Final = {
+    "etcdserverpb.KV": {
+        "kv/range": "Range",
+        "kv/put": "Put",
+        "kv/deleterange": "DeleteRange",
+        "kv/txn": "Txn",
+        "kv/compaction": "Compact",
+    },
+    "etcdserverpb.Watch": {"watch": "Watch"},
+    "etcdserverpb.Lease": {
+        "lease/grant": "LeaseGrant",
+        "lease/keepalive": "LeaseKeepAlive",
+        "lease/revoke": "LeaseRevoke",
+        "lease/timetolive": "LeaseTimeToLive",
+        "lease/leases": "LeaseLeases",
+        "kv/lease/revoke": "LeaseRevoke",
+        "kv/lease/timetolive": "LeaseTimeToLive",
+        "kv/lease/leases": "LeaseLeases",
+    },
+    "etcdserverpb.Cluster": {
+        "cluster/member/add": "MemberAdd",
+        "cluster/member/remove": "MemberRemove",
+        "cluster/member/update": "MemberUpdate",
+        "cluster/member/list": "MemberList",
+        "cluster/member/promote": "MemberPromote",
+    },
+    "etcdserverpb.Maintenance": {
+        "maintenance/alarm": "Alarm",
+        "maintenance/status": "Status",
+        "maintenance/defragment": "Defragment",
+        "maintenance/hash": "Hash",
+        "maintenance/hashkv": "HashKV",
+        "maintenance/snapshot": "Snapshot",
+        "maintenance/transfer-leadership": "MoveLeader",
+        "maintenance/downgrade": "Downgrade",
+    },
+    "etcdserverpb.Auth": {
+        "auth/enable": "AuthEnable",
+        "auth/disable": "AuthDisable",
+        "auth/status": "AuthStatus",
+        "auth/authenticate": "Authenticate",
+        "auth/user/add": "UserAdd",
+        "auth/user/get": "UserGet",
+        "auth/user/list": "UserList",
+        "auth/user/delete": "UserDelete",
+        "auth/user/changepw": "UserChangePassword",
+        "auth/user/grant": "UserGrantRole",
+        "auth/user/revoke": "UserRevokeRole",
+        "auth/role/add": "RoleAdd",
+        "auth/role/get": "RoleGet",
+        "auth/role/list": "RoleList",
+        "auth/role/delete": "RoleDelete",
+        "auth/role/grant": "RoleGrantPermission",
+        "auth/role/revoke": "RoleRevokePermission",
+    },
+    "v3lockpb.Lock": {"lock/lock": "Lock", "lock/unlock": "Unlock"},
+    "v3electionpb.Election": {
+        "election/campaign": "Campaign",
+        "election/proclaim": "Proclaim",
+        "election/leader": "Leader",
+        "election/observe": "Observe",
+        "election/resign": "Resign",
+    },
+}
+PATHS: Final = {
+    prefix + path: f"/{service}/{method}"
+    for prefix in PREFIXES
+    for service, methods in _BY_SERVICE.items()
+    for path, method in methods.items()
+}
+"""Maps each HTTP path to the gRPC path of its method."""
+
+# -- Errors
+
+
+HTTP_STATUS: Final[Mapping[StatusCode, int]] = {
+    StatusCode.INVALID_ARGUMENT: 400,
+    StatusCode.FAILED_PRECONDITION: 400,
+    StatusCode.OUT_OF_RANGE: 400,
+    StatusCode.PERMISSION_DENIED: 403,
+    StatusCode.NOT_FOUND: 404,
+    StatusCode.ALREADY_EXISTS: 409,
+    StatusCode.ABORTED: 409,
+    StatusCode.RESOURCE_EXHAUSTED: 429,
+    StatusCode.UNIMPLEMENTED: 501,
+    StatusCode.UNAVAILABLE: 503,
+    StatusCode.DEADLINE_EXCEEDED: 504,
+}
+"""The HTTP status of each gRPC status code. All other codes have the status 500."""
+_CODE_OF_STATUS: Final = {
+    403: StatusCode.PERMISSION_DENIED,
+    421: StatusCode.PERMISSION_DENIED,
+    500: StatusCode.INTERNAL,
+}
+_AS_JSON: Final[Headers] = (("Content-Type", JSON_TYPE),)
+_NOT_FOUND: Final = Wording(StatusCode.NOT_FOUND, "Not Found")
+_NOT_ALLOWED: Final = Wording(StatusCode.UNIMPLEMENTED, "Method Not Allowed")
+_TOO_LARGE: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "request is too large")
+
+
+def error_response(error: CallError | ProblemError) -> Response:
+    """Return the response to a failed request, in the format that etcd clients parse."""
+    if isinstance(error, CallError):
+        return _failure(wording_of(error))
+    if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        return _failure(_TOO_LARGE)
+    code = _CODE_OF_STATUS.get(error.status, StatusCode.INVALID_ARGUMENT)
+    return _failure(Wording(code, str(error)))._replace(status=error.status)
+
+
+def _failure(wording: Wording, *, in_stream: bool = False) -> Response:
+    body = to_json({"code": wording.code, "message": wording.message})
+    status = HTTP_STATUS.get(wording.code, 500)
+    return Response(status, _AS_JSON, b'{"error":%b}\n' % body if in_stream else body)
+
+
+def _invalid(text: str) -> EtcdError:
+    return EtcdError(Wording(StatusCode.INVALID_ARGUMENT, text))
+
+
+# -- Requests
+
+
+_METADATA_PREFIX: Final = "grpc-metadata-"
+_TIMEOUT: Final = re.compile(r"([0-9]{1,18})([HMSmun])")
+_SECONDS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+
+
+def _timeout(request: Request) -> float | None:
+    if (given := request.headers.get("grpc-timeout")) is None:
+        return None
+    if (found := _TIMEOUT.fullmatch(given)) is None:
+        raise _invalid(f"invalid grpc-timeout: {given:.99}")
+    return int(found[1]) * _SECONDS[found[2]] or None
+
+
+async def _next(requests: Requests) -> Message:
+    try:
+        return await converted(requests.left, requests.read)
+    except JsonError as error:
+        raise _invalid(str(error)) from None
+
+
+async def _all(first: Message | None, requests: Requests) -> AsyncIterator[Message]:
+    """Yield the requests of a stream. As in etcd, a malformed request ends the input."""
+    if first is not None:
+        yield first
+    with suppress(JsonError):
+        while requests.left:
+            await asyncio.sleep(0)  # a body can hold a million requests
+            yield await converted(requests.left, requests.read)
+
+
+# -- The gateway
+
+
+SMALL_BYTES: Final = 4 << 10
+"""A response up to this size is converted to JSON at once."""
+SLICE_S: Final = 0.005
+"""Time per event loop iteration for converting larger responses, across all connections."""
+BLOCK_BYTES: Final = 256 << 10
+"""A slice of a conversion also ends when it has produced this much text."""
+
+
+def _slice(text: Iterator[bytes]) -> bytes | None:
+    """Continue a conversion for one time slice, and return its text; None at the end."""
+    taken, size, end = [], 0, perf_counter() + SLICE_S
+    for piece in text:
+        taken.append(piece)
+        size += len(piece)
+        if size >= BLOCK_BYTES or perf_counter() >= end:
+            break
+    return b"".join(taken) if taken else None
+
+
+class JsonGateway:
+    """Calls the methods of the etcd API on behalf of HTTP requests."""
+
+    def __init__(self, services: Services, methods: Mapping[str, Method]) -> None:
+        """`methods` are the methods of the etcd API, by their gRPC path."""
+        self._services = services
+        self._methods = {path: methods[name] for path, name in PATHS.items()}
+        self._converting = asyncio.Lock()
+
+    async def call(self, request: Request, _query: Query) -> Response | None:
+        """Serve a request for a path under /v3. Failures of unary calls are raised."""
+        method = self._methods.get(request.path)
+        if method is None or request.method != "POST":
+            return _failure(_NOT_FOUND if method is None else _NOT_ALLOWED)
+        requests = Requests(method.request, request.body)
+        try:
+            if method.streams_responses:
+                return await self._stream(request, method, requests)
+            return await self._unary(request, method, requests)
+        finally:
+            request.connection.hold(0)
+
+    def _context(self, request: Request, method: Method) -> RequestContext:
+        """Create a call's context. Metadata is accepted with or without etcd's header prefix."""
+        metadata = [
+            (name.removeprefix(_METADATA_PREFIX), value) for name, value in request.headers.items()
+        ]
+        caller, timeout = request.connection.peer, _timeout(request)
+        context = context_of(self._services, method, caller, metadata, timeout)
+        return context._replace(metadata=(*context.metadata, OVER_HTTP))
+
+    def _headers(self) -> Headers:
+        return (*_AS_JSON, *SAFE, *FOR_DATA, *of_cluster(self._services.gateway.cluster_id))
+
+    async def _unary(self, request: Request, method: Method, requests: Requests) -> Response | None:
+        given, context = await _next(requests), self._context(request, method)
+        blocks = await self._json(
+            request, method, method.encode(await method.handler(given, context))
+        )
+        left = sum(map(len, blocks))
+        if left <= BLOCK_BYTES:
+            return Response(200, _AS_JSON, b"".join(blocks))
+        request.begin(200, [*self._headers(), ("Content-Length", str(left))])
+        while blocks:
+            left -= len(blocks[0])
+            request.connection.hold(left)
+            await request.write(blocks.popleft())
+            await asyncio.sleep(0)  # writing does not wait while the client keeps up
+        return None
+
+    async def _stream(
+        self, request: Request, method: Method, requests: Requests
+    ) -> Response | None:
+        """Send each response as one line, in its own chunk: some clients parse chunk by chunk."""
+
+        async def send(response: Any) -> None:
+            blocks = await self._json(request, method, method.encode(response))
+            line = b"".join((b'{"result":', *blocks, b"}\n"))
+            blocks.clear()
+            if not request.is_begun:
+                request.begin(200, [*self._headers(), ("X-Accel-Buffering", "no")])
+            request.connection.hold(0)
+            await request.write(line)
+
+        is_empty = not requests.left
+        first, context = await _next(requests), self._context(request, method)
+        given = _all(None if is_empty else first, requests) if method.streams_requests else first
+        try:
+            await method.handler(given, context, send)
+        except CallError as error:
+            failure = _failure(method.wording(error), in_stream=True)
+            if not request.is_begun:
+                return failure
+            await request.write(failure.body)
+        return None if request.is_begun else Response(200)
+
+    async def _json(self, request: Request, method: Method, data: bytes) -> deque[bytes]:
+        """Convert an encoded response to blocks of JSON, which count against the buffer budget."""
+        text = pieces(method.response, data)
+        if len(data) <= SMALL_BYTES:
+            return deque((b"".join(text),))
+        blocks: deque[bytes] = deque()
+        size = 0
+        while True:
+            request.connection.hold(max(size, len(data)))
+            async with self._converting:
+                block = _slice(text)
+                await asyncio.sleep(0)
+            if block is None:
+                return blocks
+            if block:
+                blocks.append(block)
+                size += len(block)
+
+    async def version(self, request: Request, _query: Query) -> Response:
+        """Serve /version. Clients choose their paths and features by this version of etcd."""
+        require_method(request, "HEAD", "GET")
+        names = ("etcdserver", "etcdcluster", "storage")
+        return Response(200, _AS_JSON, to_json(dict.fromkeys(names, ETCD_VERSION)))
+
+    async def health(self, request: Request, _query: Query) -> Response:
+        """Serve /health, with etcd's query parameters `serializable` and `exclude`."""
+        require_method(request, "HEAD", "GET")
+        options = parse_qs(request.target.partition("?")[2])
+        reason = await self._failing(options)
+        body = to_json({"health": "false" if reason else "true", "reason": reason})
+        return Response(503 if reason else 200, _AS_JSON, body)
+
+    async def _failing(self, options: Mapping[str, list[str]]) -> str:
+        """Return why the node is not healthy, in etcd's words; empty if the node is healthy."""
+        figures = self._services.figures()
+        if lacks_space(figures.status) and "NOSPACE" not in options.get("exclude", ()):
+            return "ALARM NOSPACE"
+        if options.get("serializable", [""])[0] == "true":
+            return ""
+        if figures.leader is None or not figures.quorum_reachable:
+            return "RAFT NO LEADER"
+        why = await self._services.health.check()
+        return "" if why is None else f"RANGE ERROR:{why}"
