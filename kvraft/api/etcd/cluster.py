@@ -25,9 +25,6 @@ _FAILED: Final = StatusCode.FAILED_PRECONDITION
 NOT_FOUND: Final = etcd_wording(StatusCode.NOT_FOUND, "member not found")
 BAD_URLS: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "given member URLs are invalid")
 URL_EXISTS: Final = etcd_wording(_FAILED, "Peer URLs already exists")
-NOT_STARTED: Final = etcd_wording(
-    _FAILED, "re-configuration failed due to not enough started members"
-)
 NOT_IN_SYNC: Final = etcd_wording(
     _FAILED, "can only promote a learner member which is in sync with leader"
 )
@@ -74,9 +71,12 @@ def _address_of(urls: Sequence[str]) -> str:
 
 
 class ClusterService:
-    def __init__(self, calls: Calls, headers: Headers, node: Node, others: MemberDirectory) -> None:
-        """`calls` must not repeat commands: each attempt derives its change from the members."""
-        self._calls, self._headers, self._node, self._others = calls, headers, node, others
+    def __init__(
+        self, calls: Calls, headers: Headers, node: Node, others: MemberDirectory, once: Calls
+    ) -> None:
+        """`once` submits without retries, because each attempt must derive its change again."""
+        self._calls, self._headers, self._node = calls, headers, node
+        self._others, self._once = others, once
 
     async def _configuration(
         self, context: RequestContext, options: ReadOptions = LINEARIZABLE
@@ -113,18 +113,18 @@ class ClusterService:
         self, context: RequestContext, change: Callable[[Configure], Configure | Refused]
     ) -> Configure:
         """Change the membership, and return a configuration that includes the change."""
+        await self._configuration(context)  # waits for a leader
         try:
-            await reconfigure(self._calls, change, context)
+            await reconfigure(self._once, change, context)
         except CallError as error:
-            if error.reason is Reason.MEMBER_SILENT and not error.advice:
-                raise EtcdError(NOT_STARTED) from None
-            is_refused = error.reason in (Reason.INVALID, Reason.MEMBER_SILENT)
+            has_advice = error.reason is Reason.MEMBER_SILENT and error.advice
+            is_refused = error.reason is Reason.INVALID or has_advice
             if is_refused and not isinstance(error, EtcdError):
                 text = f"kvraft: {error.message} (see `kvraft member --help`)"
                 raise EtcdError(Wording(_FAILED, text, has_details=False)) from None
             raise
         try:
-            return await self._configuration(context)
+            return await self._configuration(context._replace(metadata=()))
         except CallError as error:  # the read's error would claim that nothing has changed
             raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, error.fact) from None
 

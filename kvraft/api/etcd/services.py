@@ -51,7 +51,7 @@ class EtcdServices:
         locks = LockService(calls, headers)
         elections = ElectionService(calls, headers)
 
-        cluster = ClusterService(services.calls, headers, node, members or MemberDirectory())
+        cluster = ClusterService(calls, headers, node, members or MemberDirectory(), services.calls)
         maintenance = MaintenanceService(calls, headers, node, services.backups)
         auth = AuthService(calls, headers)
 

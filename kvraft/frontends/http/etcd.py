@@ -10,14 +10,16 @@ from time import perf_counter
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.errors import CallError, StatusCode, Wording, status_of
 from kvraft.api.etcd.cluster import OVER_HTTP
 from kvraft.api.etcd.errors import EtcdError, etcd_wording, wording_of
 from kvraft.api.etcd.maintenance import ETCD_VERSION, lacks_space
 from kvraft.api.services import Method, Services
+from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     JSON_TYPE,
@@ -32,6 +34,7 @@ from kvraft.frontends.http.calls import (
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
 from kvraft.frontends.metadata import context_of
+from kvraft.v1 import error_pb2
 
 PREFIXES: Final = ("/v3/", "/v3beta/")
 VERSION_PATH: Final = "/version"
@@ -137,7 +140,7 @@ _TOO_LARGE: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "request is too la
 
 
 def error_response(error: CallError | ProblemError) -> Response:
-    """Return the response to a failed request, in the format that etcd clients parse."""
+    """Return the response to a request that failed outside its method, in etcd's format."""
     if isinstance(error, CallError):
         return _failure(wording_of(error))
     if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
@@ -146,14 +149,15 @@ def error_response(error: CallError | ProblemError) -> Response:
     return _failure(Wording(code, str(error)))._replace(status=error.status)
 
 
-def _failure(wording: Wording, *, in_stream: bool = False) -> Response:
-    body = to_json({"code": wording.code, "message": wording.message})
+def _failure(wording: Wording, *details: object, in_stream: bool = False) -> Response:
+    content = {"code": wording.code, "message": wording.message}
+    body = to_json({**content, "details": details} if details else content)
     status = HTTP_STATUS.get(wording.code, 500)
     return Response(status, _AS_JSON, b'{"error":%b}\n' % body if in_stream else body)
 
 
 def _invalid(text: str) -> EtcdError:
-    return EtcdError(Wording(StatusCode.INVALID_ARGUMENT, text))
+    return EtcdError(Wording(StatusCode.INVALID_ARGUMENT, text, has_details=False))
 
 
 # -- Requests
@@ -221,7 +225,7 @@ class JsonGateway:
         self._converting = asyncio.Lock()
 
     async def call(self, request: Request, _query: Query) -> Response | None:
-        """Serve a request for a path under /v3. Failures of unary calls are raised."""
+        """Serve a request for a path under /v3."""
         method = self._methods.get(request.path)
         if method is None or request.method != "POST":
             return _failure(_NOT_FOUND if method is None else _NOT_ALLOWED)
@@ -230,8 +234,25 @@ class JsonGateway:
             if method.streams_responses:
                 return await self._stream(request, method, requests)
             return await self._unary(request, method, requests)
+        except CallError as error:
+            if error.reason is Reason.NO_QUORUM:  # a load balancer may then choose another node
+                request.connection.close_after_response()
+            failure = self._failure(method, error)
+            if not request.is_begun:
+                return failure
+            await request.write(failure.body)
+            return None
         finally:
             request.connection.hold(0)
+
+    def _failure(self, method: Method, error: CallError) -> Response:
+        """Return the response to a failed call, with the details that a gRPC status would have."""
+        wording, details = method.wording(error), []
+        if wording.has_details:
+            for each in status_of(error, self._services.gateway.endpoints(), wording).details:
+                info = MessageToDict(error_pb2.ErrorInfo.FromString(each.value))
+                details.append({"@type": each.type_url, **info})
+        return _failure(wording, *details, in_stream=method.streams_responses)
 
     def _context(self, request: Request, method: Method) -> RequestContext:
         """Create a call's context. Metadata is accepted with or without etcd's header prefix."""
@@ -278,13 +299,7 @@ class JsonGateway:
         is_empty = not requests.left
         first, context = await _next(requests), self._context(request, method)
         given = _all(None if is_empty else first, requests) if method.streams_requests else first
-        try:
-            await method.handler(given, context, send)
-        except CallError as error:
-            failure = _failure(method.wording(error), in_stream=True)
-            if not request.is_begun:
-                return failure
-            await request.write(failure.body)
+        await method.handler(given, context, send)
         return None if request.is_begun else Response(200)
 
     async def _json(self, request: Request, method: Method, data: bytes) -> deque[bytes]:

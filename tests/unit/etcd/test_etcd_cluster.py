@@ -135,7 +135,8 @@ async def test_a_removal_passes_the_safety_checks(http, monkeypatch):
     monkeypatch.setattr(node, "submit", lambda _command, _deadline, done: done(silent))
     monkeypatch.setattr("kvraft.api.members.RETRY_FOR_S", 0)
     refused = await call(http, "cluster/member/remove", ID=added["ID"])
-    assert refused == {"code": 9, "message": cluster.NOT_STARTED.message}
+    assert (refused["code"], "not enough started members" in refused["message"]) == (9, True)
+    assert refused["details"][0]["metadata"]["message"] == "no quorum afterwards"
 
 
 async def test_a_promotion_succeeds_only_for_a_voter(http, monkeypatch):
