@@ -185,10 +185,14 @@ class RequestLimits:
 
     key_bytes: int = 2_048
     """Maximum key length. Every node keeps all keys in memory, and every event repeats its key."""
-    value_bytes: int = 1 << 20
-    """Maximum size of a value. Store larger data elsewhere."""
-    request_bytes: int = 3 << 19
-    """Maximum size of a request, which equals the default of etcd."""
+    value_bytes: int = 3 << 19
+    """Maximum size of a value, which is 1 MiB below cluster version 5. Every value that etcd
+    accepts by default fits. Store larger data elsewhere.
+    """
+    request_bytes: int = (3 << 19) + (64 << 10)
+    """Maximum size of a request, which leaves room for keys beside the largest value. It is 1.5 MiB
+    below cluster version 5.
+    """
     page_entries: int = 10_000
     """Maximum number of entries in one page of a range read."""
     page_bytes: int = 1 << 20
@@ -229,6 +233,13 @@ class RequestLimits:
     """Maximum number of queued lock requests in one keepalive command (about 5 ms to apply)."""
     lease_id_max: int = (1 << 63) - 1
     """Largest lease ID that a client may choose."""
+
+    def of_old_versions(self) -> "RequestLimits":
+        """Return the limits that apply below cluster version 5."""
+        value_bytes = min(self.value_bytes, 1 << 20)
+        return replace(
+            self, value_bytes=value_bytes, request_bytes=min(self.request_bytes, 3 << 19)
+        )
 
 
 MEMBERS_MAX = 8

@@ -14,6 +14,8 @@ RELEASES = {2: "0.1", 3: "0.2", 4: "0.3", 5: "0.4"}
 """The first kvraft release that supports each cluster version."""
 SKIPS_MEMBERS_SINCE = 5
 """The first cluster version to which a cluster can upgrade without its absent members."""
+LARGE_VALUES_SINCE = 5
+"""The first cluster version that accepts values above 1 MiB."""
 
 
 HELD = 1 << 15

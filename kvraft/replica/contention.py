@@ -10,11 +10,13 @@ from typing import Generic, TypeVar
 
 from kvraft.core.commands import Acquire, Command, CompareAndSet, Request, Txn
 from kvraft.core.conditions import Condition, Target, clauses_of
+from kvraft.core.etcd_commands import EtcdTxn
 from kvraft.core.locks import LockChange, LockRequest
 from kvraft.core.results import (
     AcquireResult,
     CasResult,
     Ending,
+    EtcdResult,
     LockRequestState,
     Refused,
     Replayed,
@@ -207,6 +209,21 @@ class Contention:
             self._observe_condition(command.condition, own, result)
         elif isinstance(command, Txn) and command.condition is not None:
             self._observe_condition(command.condition, None, result)
+        elif isinstance(command, EtcdTxn) and command.compares:
+            self._observe_compares(command, result)
+
+    def _observe_compares(self, command: EtcdTxn, result: Result) -> None:
+        """Count a transaction of etcd's API. Its result does not name the comparison that failed,
+        so a failure counts for every compared key.
+        """
+        assert isinstance(result, EtcdResult), result
+        has_failed = not result.outcomes[0]
+        self.decided += 1
+        self.conflicts += has_failed
+        for key in {compare.key for compare in command.compares}:
+            row = self.keys.add(key, 1) if has_failed else self.keys.get(key)
+            if row is not None:
+                row.attempts += 1
 
     def _observe_condition(
         self, condition: Condition | None, own: bytes | None, result: Result
@@ -290,6 +307,6 @@ class Contention:
                 row.overheld += is_overheld
 
 
-_DECIDING = frozenset((Request, CompareAndSet, Txn, Acquire))
+_DECIDING = frozenset((Request, CompareAndSet, Txn, EtcdTxn, Acquire))
 """Commands that can fail because of a conflict, such as a false condition or a held lock."""
 _UNDECIDED = frozenset((Refused, Replayed))

@@ -1,6 +1,7 @@
 """The replica: accepts requests, proposes commands and applies the log, without doing any I/O."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from math import inf
 from typing import Protocol, cast
 
@@ -42,7 +43,7 @@ from kvraft.core.results import (
     UpgradeResult,
 )
 from kvraft.core.validation import validate
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.versions import FIRST_VERSION, LARGE_VALUES_SINCE, NEWEST_VERSION
 from kvraft.problems import Problem
 from kvraft.replica.batcher import (
     AppliedBatch,
@@ -232,6 +233,7 @@ class Replica:
         self._environment = environment
         self._limits = limits or ReplicaLimits()
         self._request_limits = request_limits or RequestLimits()
+        self._old_request_limits = self._request_limits.of_old_versions()
         self._election_ms = election_ms
         self._host_problems, self._make_room = host_problems, make_room
         self.timings = Timings(environment.now)
@@ -743,6 +745,9 @@ class Replica:
         if denied is not None:
             done(denied)
             return
+        if machine.version < LARGE_VALUES_SINCE and (early := self._too_large_yet(command)):
+            done(early)
+            return
         first = TRAITS[kind].is_urgent and goes_first(command, machine)
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
@@ -759,6 +764,18 @@ class Replica:
     def _shutting_down(self) -> Denied:
         text = f"{self.name} is shutting down"
         return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
+
+    def _too_large_yet(self, command: Command) -> Answer | Denied | None:
+        """Enforce the size limits of old cluster versions. Only the leader knows the version."""
+        refused = validate(command, self._old_request_limits)
+        if refused is None:
+            return None
+        if self._leading is None:
+            return self._no_quorum(f"{self.name} has not applied its log yet")
+        message = (
+            f"{refused.message}; the limit is higher from cluster version {LARGE_VALUES_SINCE}"
+        )
+        return Answer(replace(refused, message=message), self.machine.revision, self.machine.index)
 
     def _no_quorum(self, text: str) -> Denied:
         limits = self._limits

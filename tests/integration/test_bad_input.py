@@ -73,8 +73,12 @@ def into_a_bomb(kv: Client) -> None:
 CASES = {
     "an empty key": (lambda kv: kv.put("", b"v"), InvalidRequest, "key"),
     "a key too long": (lambda kv: kv.put("k" * 2049, b"v"), TooLarge, "2048.*2049|2049.*2048"),
-    "a value too large": (lambda kv: kv.put("k", b"v" * ((1 << 20) + 1)), TooLarge, "1048576"),
-    "a request too large": (lambda kv: kv.put("k", b"v" * (3 << 19)), TooLarge, "15728|1048576"),
+    "a value too large": (lambda kv: kv.put("k", b"v" * ((3 << 19) + 1)), TooLarge, "1572864"),
+    "a request too large": (
+        lambda kv: kv.txn(then=[operations.put(key, b"v" * (1 << 20)) for key in "ab"]),
+        TooLarge,
+        "1638400",
+    ),
     "no expectation": (lambda kv: kv.cas("k", b"v"), InvalidRequest, "expect"),
     "an unknown lease": (lambda kv: kv.put("k", b"v", lease=987_654), LeaseNotFound, "987654"),
     "keepalive of it": (lambda kv: kv.leases.keep_alive(987_654), LeaseNotFound, "987654"),

@@ -40,6 +40,15 @@ from kvraft.core.commands import (
     Update,
 )
 from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.etcd_commands import (
+    Compact,
+    Compare,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+)
 from kvraft.core.limits import OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.results import (
     AcquireResult,
@@ -47,6 +56,7 @@ from kvraft.core.results import (
     CasResult,
     DeleteResult,
     Ending,
+    EtcdResult,
     GetResult,
     GuardResult,
     InvariantResult,
@@ -134,7 +144,27 @@ def transactions(operation):
 
 
 any_txn = transactions(any_operation | transactions(any_operation))
+any_etcd_write = st.builds(EtcdPut, data, data, int64, *[st.booleans()] * 3) | st.builds(
+    EtcdDelete, data, data, st.booleans()
+)
+any_etcd_operation = any_etcd_write | st.builds(EtcdRange, data, data, int64)
+any_compare = st.builds(
+    Compare, data, st.sampled_from(Target), st.sampled_from(Operator), int64 | data, data
+)
+
+
+def etcd_transactions(operation):
+    return st.builds(EtcdTxn, tuples(any_compare), tuples(operation), tuples(operation))
+
+
+any_etcd_command = st.one_of(
+    any_etcd_write,
+    etcd_transactions(any_etcd_operation | etcd_transactions(any_etcd_operation)),
+    st.builds(EtcdLeaseGrant, int64, maybe_int64),
+    st.builds(Compact, int64),
+)
 any_mutation = st.one_of(
+    any_etcd_command,
     any_put,
     any_delete,
     any_delete_range,
@@ -199,6 +229,7 @@ any_kept_result = st.one_of(
     any_update_result,
     transaction_results(any_operation_result | transaction_results(any_operation_result)),
     any_unmet,
+    st.builds(EtcdResult, int64, any_index, tuples(any_index)),
     st.builds(CasResult, st.booleans(), maybe_key_value),
     st.builds(InvariantResult, data, st.booleans()),
     st.builds(SessionResult, int64),

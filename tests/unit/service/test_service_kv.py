@@ -269,17 +269,18 @@ async def test_a_malformed_request_names_field_allowed_and_given(wire: Wire, cas
 
 
 LONG = b"k" * 2_049
+LARGEST = 3 << 19
 TOO_LARGE = {
     "key": (put(key=LONG), 2_048, 2_049),
     "read": (("Get", kv_pb2.GetRequest(key=LONG)), 2_048, 2_049),
     "prefix": (listing(prefix=LONG), 2_048, 2_049),
     "range": (listing(range=kv_pb2.KeyRange(start=b"", end=LONG + b"k")), 2_049, 2_050),
     "after": (listing(prefix=b"", after=LONG), 2_048, 2_049),
-    "value": (put(value=b"x" * (MIB + 1)), MIB, MIB + 1),
-    "expected": (cas(expect=kv_pb2.Expect(value=b"x" * (MIB + 1))), MIB, MIB + 1),
+    "value": (put(value=b"x" * (LARGEST + 1)), LARGEST, LARGEST + 1),
+    "expected": (cas(expect=kv_pb2.Expect(value=b"x" * (LARGEST + 1))), LARGEST, LARGEST + 1),
     "request": (
         cas(value=b"x" * MIB, expect=kv_pb2.Expect(value=b"x" * MIB)),
-        3 << 19,
+        1_638_400,
         2 * MIB + 1,
     ),
 }
@@ -299,8 +300,8 @@ async def test_a_request_that_is_too_large_names_the_limit_and_the_size(wire: Wi
 
 
 async def test_the_largest_key_and_value_pass(wire: Wire) -> None:
-    request = kv_pb2.PutRequest(key=b"\xff" * 2_048, value=b"x" * MIB)
-    assert len((await wire.kv.Put(request)).entry.value) == MIB
+    request = kv_pb2.PutRequest(key=b"\xff" * 2_048, value=b"x" * LARGEST)
+    assert len((await wire.kv.Put(request)).entry.value) == LARGEST
     listed = await wire.kv.List(kv_pb2.ListRequest(prefix=request.key, after=request.key))
     assert keys(listed) == []
     assert keys(await wire.kv.List(kv_pb2.ListRequest(prefix=b"\xff"))) == [request.key]

@@ -173,7 +173,7 @@ async def test_a_transaction_is_bounded_in_bytes(wire: Wire) -> None:
     request = kv_pb2.TxnRequest(then=[put(b"%d" % number, b"x" * (1 << 20)) for number in range(2)])
     failed = await failing(wire.kv.Txn(request))
     assert failed.info.reason == "TOO_LARGE"
-    assert failed.metadata["limit"] == str(3 << 19)
+    assert failed.metadata["limit"] == str(1_638_400)
 
 
 async def test_256_operations_are_accepted(wire: Wire) -> None:
