@@ -102,10 +102,10 @@ class Locks(State):
         keys = self.keys_of(lease_id)
         for key in keys:
             self.change(key, None)
-        del self.leases[lease_id]
+        lease = self.leases.pop(lease_id)
         if keys:
             self.end_revision(cause)
-        else:
+        elif not lease.is_etcd or any(each.revision > self.revision for each in self.lock_changes):
             self.revision += 1
         return len(keys)
 
@@ -137,6 +137,10 @@ class Locks(State):
     def check_grant(self, ttl_ms: int) -> None:
         """Reject a new lease if its TTL is out of range or the lease limit is reached."""
         self.check_ttl(ttl_ms)
+        self.check_lease_count()
+
+    def check_lease_count(self) -> None:
+        """Reject a new lease if the lease limit is reached."""
         if sum(not lease.implicit for lease in self.leases.values()) >= self.limits.leases:
             raise Refusal(Reason.TOO_MANY_LEASES)
 

@@ -1,11 +1,12 @@
 """The state of the reference model: the current data, and the history of all revisions."""
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kvraft.core.commands import Acquire, GuardPrefix, Member, SetInvariant
+from kvraft.core.etcd_commands import EtcdOperation
 from kvraft.core.history import Cause, Event, Revision
 from kvraft.core.keyspace import Record
 from kvraft.core.limits import ApplyLimits
@@ -27,6 +28,8 @@ class Lease:
     deadline_ms: int
     implicit: bool
     """Whether the lease was created by a write with a TTL. Such a lease is removed with its key."""
+    is_etcd: bool = False
+    """Whether the lease was granted through etcd's API, so that it creates no revision itself."""
 
 
 @dataclass(slots=True, eq=False)
@@ -69,6 +72,17 @@ class Ended(NamedTuple):
     number: int
     key: bytes
     ending: Ending
+
+
+class EtcdStep(NamedTuple):
+    """One operation that a command of etcd's API ran, with everything that a reply can contain."""
+
+    operation: EtcdOperation
+    outcome: int
+    revision: int
+    """The revision in the header of the operation's response."""
+    entries: tuple[KeyValue, ...] = ()
+    """The entries that a range read, a put replaced, or a delete removed."""
 
 
 @dataclass(eq=False)
@@ -115,10 +129,14 @@ class State:
     compacted: int = 1
     """The oldest revision that can be read."""
     history_bytes: int = 0
+    floor: int = -1
+    """The revision of the last compaction that was requested through etcd's API."""
 
     # The following fields describe the most recently applied log entry.
     revisions: list[int] = field(default_factory=list)
     """The store's revision after each command of the log entry."""
+    etcd_steps: list[Sequence[EtcdStep]] = field(default_factory=list)
+    """For each command of the log entry, the operations of etcd's API that the command ran."""
     changes: list[Revision] = field(default_factory=list)
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)
@@ -133,6 +151,7 @@ class State:
     fenced: set[bytes] = field(default_factory=set)
     """The exclusive locks for which the current command has presented a valid fencing token."""
     touched: int = 0
+    compared: int = 0
     written_bytes: int = 0
     documents: Documents = field(default_factory=lambda: Documents(0))
 
@@ -154,7 +173,7 @@ class State:
         self.changes.append(change)
         self.history.append(change)
         self.past.append(dict(self.entries))
-        self.history_bytes += _bytes_of(change)
+        self.history_bytes += bytes_of(events)
 
     def forget_history(self) -> None:
         """Compact old revisions until the history is within its limits.
@@ -172,7 +191,7 @@ class State:
                 return
             self.forgotten += 1
             self.compacted = oldest.revision
-            self.history_bytes -= _bytes_of(oldest)
+            self.history_bytes -= bytes_of(oldest.events)
             budget -= len(oldest.events)
 
     def after(self, revision: int) -> Sequence[Revision]:
@@ -188,8 +207,9 @@ class State:
         return bisect_right(self.history, revision, key=lambda change: change.revision)
 
 
-def _bytes_of(change: Revision) -> int:
+def bytes_of(events: Iterable[Event | tuple[bytes, Record | None, Record | None]]) -> int:
+    """Return the size that key changes have in the history."""
     return sum(
-        EVENT_BYTES + len(event.key) + sum(len(each[0]) for each in event[1:3] if each)
-        for event in change.events
+        EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[1:3] if each)
+        for event in events
     )

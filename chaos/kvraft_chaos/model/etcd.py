@@ -1,0 +1,178 @@
+"""The reference model of the commands that have the meaning of etcd's requests.
+
+The real store reconstructs the keys and values of a reply from its history. The model instead
+copies them while it runs each operation, as etcd does.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from operator import eq, gt, lt, ne
+from typing import NamedTuple
+
+from kvraft.core.commands import Put, Reason
+from kvraft.core.conditions import Operator, Target
+from kvraft.core.etcd_commands import (
+    Compact,
+    Compare,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdOperation,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+    EtcdWrite,
+)
+from kvraft.core.limits import COMPARED_BYTES, COMPARED_PER_TOUCHED, ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
+from kvraft.core.results import EtcdResult, KeyValue, LeaseResult
+from kvraft_chaos.model.locks import CHOSEN_IDS
+from kvraft_chaos.model.state import EtcdStep, Lease, bytes_of
+from kvraft_chaos.model.values import FIELDS, Refusal
+from kvraft_chaos.model.writes import Writes
+
+_OPERATORS = {Operator.EQ: eq, Operator.NE: ne, Operator.LT: lt, Operator.GT: gt}
+_ABSENT = KeyValue(b"", b"", 0, 0, 0, 0)
+
+Selection = EtcdDelete | EtcdRange | Compare
+
+
+def selects(part: Selection, key: bytes) -> bool:
+    """Whether a key belongs to a range in etcd's notation."""
+    if not part.range_end:
+        return key == part.key
+    return part.key <= key and (part.range_end == b"\0" or key < part.range_end)
+
+
+def selected(part: Selection, entries: Mapping[bytes, KeyValue]) -> tuple[KeyValue, ...]:
+    """Return the entries of a range, in key order."""
+    return tuple(entries[key] for key in sorted(entries) if selects(part, key))
+
+
+def writes_twice(operation: EtcdOperation) -> bool:
+    """Whether some combination of branches puts a key twice, or both puts and deletes a key."""
+    for path in _paths([operation]):
+        keys = [each.key for each in path if isinstance(each, EtcdPut)]
+        deletes = [each for each in path if isinstance(each, EtcdDelete)]
+        if len(set(keys)) < len(keys) or any(selects(it, key) for it in deletes for key in keys):
+            return True
+    return False
+
+
+def _paths(operations: Sequence[EtcdOperation]) -> Iterator[list[EtcdOperation]]:
+    """Yield the operations that run, once for each combination of branches."""
+    for position, each in enumerate(operations):
+        if isinstance(each, EtcdTxn):
+            for branch in (each.success, each.failure):
+                yield from _paths([*operations[:position], *branch, *operations[position + 1 :]])
+            return
+    yield list(operations)
+
+
+class Readable(NamedTuple):
+    """The bounds of the revisions at which etcd's API can read."""
+
+    floor: int
+    compacted: int
+    present: int
+
+    def refusal(self, revision: int) -> Reason | None:
+        """Return the reason why a read at a revision fails, or None."""
+        if revision > self.present:
+            return Reason.FUTURE
+        is_gone = (revision != 0 and revision < self.floor) or 0 < revision < self.compacted
+        return Reason.COMPACTED if is_gone else None
+
+
+class Etcd(Writes):
+    """The reference model's commands for etcd's API."""
+
+    @property
+    def readable(self) -> Readable:
+        """The current bounds of the revisions at which etcd's API can read."""
+        return Readable(self.floor, self.compacted, self.revision)
+
+    def etcd_write(self, command: EtcdWrite) -> EtcdResult:
+        """Run a put, a delete or a transaction, and record its operations in `etcd_steps`."""
+        self.compared = 0
+        steps = list(self._run(command))
+        needs_history = any(
+            isinstance(each, EtcdRange) or (not isinstance(each, EtcdTxn) and each.prev_kv)
+            for each, *_ in steps
+        )
+        if needs_history and 2 * bytes_of(self.events) > self.limits.history_bytes:
+            raise Refusal(Reason.TOO_LARGE)
+        self.etcd_steps[-1] = steps
+        outcomes = tuple(step.outcome for step in steps)
+        return EtcdResult(self._revision_so_far(), len(self.events), outcomes)
+
+    def _revision_so_far(self) -> int:
+        return self.revision + bool(self.events)
+
+    def _run(self, operation: EtcdOperation) -> Iterator[EtcdStep]:
+        match operation:
+            case EtcdTxn(compares, success, failure):
+                holds = all(map(self._holds, compares))
+                yield EtcdStep(operation, int(holds), self._revision_so_far())
+                for each in success if holds else failure:
+                    yield from self._run(each)
+            case EtcdPut():
+                replaced = self._put(operation)
+                yield EtcdStep(operation, 1, self._revision_so_far(), replaced)
+            case EtcdDelete():
+                removed = selected(operation, self.entries)
+                self.remove([entry.key for entry in removed])
+                yield EtcdStep(operation, len(removed), self._revision_so_far(), removed)
+            case EtcdRange(revision=revision):
+                if reason := self.readable.refusal(revision):
+                    raise Refusal(reason)
+                entries = self.entries_at(revision) if revision > 0 else self.entries
+                yield EtcdStep(operation, 0, self._revision_so_far(), selected(operation, entries))
+
+    def _holds(self, compare: Compare) -> bool:
+        """Evaluate a comparison on the state before the command."""
+        test, operand = _OPERATORS[compare.operator], compare.operand
+        field = "value" if compare.target == Target.VALUE else FIELDS[compare.target]
+        entries = selected(compare, self.entries_before)
+        if not entries:
+            return compare.target != Target.VALUE and bool(test(getattr(_ABSENT, field), operand))
+        cost = 1 + (len(operand) // COMPARED_BYTES if isinstance(operand, bytes) else 0)
+        for entry in entries:
+            self.compared += cost if compare.range_end else 0
+            if self.compared > COMPARED_PER_TOUCHED * self.limits.touched_entries:
+                raise Refusal(Reason.TOO_MANY_ENTRIES)
+            if not test(getattr(entry, field), operand):
+                return False
+        return True
+
+    def _put(self, put: EtcdPut) -> tuple[KeyValue, ...]:
+        """Write a key. Return its previous entry, if it had one."""
+        old = self.entries.get(put.key)
+        if put.lease_id and put.lease_id not in self.leases:
+            raise Refusal(Reason.LEASE_NOT_FOUND)
+        if old is None and (put.ignore_value or put.ignore_lease):
+            raise Refusal(Reason.KEY_NOT_FOUND)
+        value = old.value if old and put.ignore_value else put.value
+        self.write(Put(put.key, value, put.lease_id or None), value, keep_lease=put.ignore_lease)
+        return () if old is None else (old,)
+
+    def etcd_grant(self, command: EtcdLeaseGrant) -> LeaseResult:
+        """Grant a lease that creates no revision."""
+        ttl_ms, lease_id = command.ttl_ms, command.lease_id
+        if not self.limits.ttl_min_ms <= ttl_ms <= ETCD_TTL_MAX_MS:
+            raise Refusal(Reason.TTL_OUT_OF_RANGE)
+        if lease_id in self.leases:
+            raise Refusal(Reason.LEASE_EXISTS)
+        self.check_lease_count()
+        while lease_id is None or lease_id in self.leases:
+            lease_id = ETCD_LEASE_IDS + self.cluster_id // 4 + self.choose_id()
+        if lease_id < CHOSEN_IDS:
+            self.next_lease_id = max(self.next_lease_id, lease_id + 1)
+        self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit=False, is_etcd=True)
+        return LeaseResult(lease_id, ttl_ms, ttl_ms)
+
+    def compact(self, command: Compact) -> EtcdResult:
+        """Raise the revision below which etcd's API refuses to read."""
+        if command.revision <= self.floor:
+            raise Refusal(Reason.COMPACTED)
+        if command.revision > self.revision:
+            raise Refusal(Reason.FUTURE)
+        self.floor = command.revision
+        return EtcdResult(self.revision)
