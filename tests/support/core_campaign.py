@@ -5,14 +5,14 @@ From this directory: `cd tests/support && python -m core_campaign --operations 1
 
 from argparse import ArgumentParser
 from collections import Counter
+from dataclasses import replace
 from random import Random
 from time import process_time
 from unittest.mock import patch
 
-from core_pair import Pair
+from core_etcd import HISTORY_BYTES, EtcdPair, EtcdTraffic
+from core_pair import Pair, name_of
 from core_traffic import PASSED_MS, Traffic, some_limits
-
-from kvraft.core.results import Refused
 
 PIECES = [1, 7, 64, 1 << 20]
 SMALL_PIECES = {
@@ -20,6 +20,7 @@ SMALL_PIECES = {
     "kvraft.core.frozen.SNAPSHOT_BLOCK_BYTES": 48,
     "kvraft.core.machine.DISCARDED_PER_APPLY": 1,
     "kvraft.core.history.HISTORY_CHUNK_BYTES": 500,
+    "kvraft.core.etcd_reads.RANGE_READ_EVENTS": 3,
     "kvraft.core.locks.PLACE_ENTRIES": 1,
     "kvraft.core.machine.PLACE_ENTRIES": 1,
     "kvraft_chaos.model.locks.PLACE_ENTRIES": 1,
@@ -61,21 +62,29 @@ class Campaign:
         return []
 
 
-def name_of(answer):
-    return answer.reason if isinstance(answer, Refused) else type(answer).__name__
+class EtcdCampaign(Campaign):
+    """A run in which most mutations are commands of etcd's API."""
+
+    def __init__(self, seed):
+        self.random = Random(seed)
+        limits = replace(some_limits(self.random), history_bytes=self.random.choice(HISTORY_BYTES))
+        self.pair = EtcdPair(limits)
+        self.traffic = EtcdTraffic(self.pair.model)
 
 
 def main():
     parser = ArgumentParser(description=__doc__)
     parser.add_argument("--operations", type=int, default=1_000_000)
     parser.add_argument("--first-seed", type=int, default=1)
+    parser.add_argument("--etcd", action="store_true", help="include the commands of etcd's API")
     asked = parser.parse_args()
+    campaign = EtcdCampaign if asked.etcd else Campaign
     for name, size in SMALL_PIECES.items():
         patch(name, size).start()
     answers, seed = Counter(), asked.first_seed
     while answers.total() < asked.operations:
         try:
-            answers += Campaign(seed).run(min(OPERATIONS_A_SEED, asked.operations))
+            answers += campaign(seed).run(min(OPERATIONS_A_SEED, asked.operations))
         except Exception as error:
             raise SystemExit(f"--first-seed {seed} differs: {error!r}") from error
         seed += 1

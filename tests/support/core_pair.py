@@ -7,6 +7,7 @@ from core_traffic_locks import LOCKS
 
 from kvraft.core.commands import Bootstrap, Entry, decode_entry, encode_entry
 from kvraft.core.machine import StateMachine
+from kvraft.core.results import Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.store import Model, without_messages
 
@@ -137,3 +138,7 @@ def sizes_of(machine):
     """Return the sizes that limits apply to, counted from a snapshot."""
     outcomes = machine._deduplication.outcomes
     return machine.state_bytes, machine._history.size_bytes, outcomes.size_bytes
+
+
+def name_of(answer):
+    return answer.reason if isinstance(answer, Refused) else type(answer).__name__

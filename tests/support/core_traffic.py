@@ -11,6 +11,7 @@ from core_traffic_locks import LockTraffic
 from kvraft.core import commands as c
 from kvraft.core.commands import Action, ActionKind
 from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.etcd_commands import EtcdCommand
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION
 
@@ -102,7 +103,9 @@ TTLS_MS = [1_000, 1_000, 1_500, 3_000, 5_000, 5_000, 999, 5_001]
 PASSED_MS = [0, 1, 1, 2, 2, 5, 10, 50, 100, 400, 1_000]
 COMPARISONS = [Operator.EQ, Operator.NE, Operator.LT, Operator.LE, Operator.GT, Operator.GE]
 
-UNCONDITIONAL = (c.Txn, c.LeaseGrant, c.LeaseRevoke, c.SetInvariant, c.Release, c.GuardPrefix)
+UNCONDITIONAL = (
+    c.Txn | c.LeaseGrant | c.LeaseRevoke | c.SetInvariant | c.Release | c.GuardPrefix | EtcdCommand
+)
 
 
 class Traffic(LockTraffic):
@@ -157,7 +160,9 @@ class Traffic(LockTraffic):
         old = self.random.choice(self.sent)
         roll = self.random.random()
         if roll < 0.1:
-            return replace(old, mutation=self.mutation())
+            mutation = self.mutation()
+            condition = None if isinstance(mutation, EtcdCommand) else old.condition
+            return replace(old, mutation=mutation, condition=condition)
         if roll < 0.15 and old.condition is not None:
             return replace(old, condition=self.condition())
         return replace(old, fences=self.fences()) if roll < 0.25 else old

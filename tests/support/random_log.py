@@ -8,8 +8,9 @@ from base64 import b64decode, b64encode
 from pathlib import Path
 from random import Random
 
+from core_etcd import EtcdTraffic
 from core_states import MEMBERS, digest
-from core_traffic import PASSED_MS, SMALL_LIMITS, Traffic
+from core_traffic import PASSED_MS, SMALL_LIMITS
 
 from kvraft.core.commands import Bootstrap, Entry, decode_entry, encode_entry
 from kvraft.core.machine import StateMachine
@@ -21,7 +22,7 @@ COMMANDS = 10_000
 def random_log(commands):
     """Yield entries with so many commands, each as a line with the state's hash after it."""
     random, model, machine = Random(1), Model(), StateMachine()
-    traffic, index = Traffic(model), 0
+    traffic, index = EtcdTraffic(model), 0
     batch = [Bootstrap(random.getrandbits(63), MEMBERS, SMALL_LIMITS)]
     while commands > 0:
         index += 1

@@ -11,9 +11,10 @@ from pathlib import Path
 from kvraft_chaos.nemesis.plan import PlanError, read_plan
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.request import known
-from kvraft_chaos.simulation import damage, failure_file, members, report
+from kvraft_chaos.simulation import damage, etcd_frontend, failure_file, members, report
 from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.damage import DAMAGE
+from kvraft_chaos.simulation.etcd_clients import ETCD
 from kvraft_chaos.simulation.members import MEMBERS
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
@@ -29,6 +30,8 @@ expose the bug.
 """
 TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""
+COUNTED = {DAMAGE: damage.COUNTED, ETCD: etcd_frontend.COUNTED, MEMBERS: members.COUNTED}
+"""The events whose totals the report of each scenario includes."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
 """Exit statuses of the simulator. In addition, status 2 means an invalid command line."""
 
@@ -130,9 +133,10 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, OPERATORS, DAMAGE, MEMBERS),
+        choices=(*WORKLOADS, ETCD, OPERATORS, DAMAGE, MEMBERS),
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
+        f"{ETCD} (requests of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes) or "
         f"{MEMBERS} (membership changes); the default is a random mix of client operations",
     )
@@ -229,7 +233,7 @@ def _campaign(options: argparse.Namespace) -> int:
     finding = "" if by_seeds_alone else _schedule_finding(options.mutant)
     if options.workload:
         figures = {"workload": options.workload} | figures
-    counted = {DAMAGE: damage.COUNTED, MEMBERS: members.COUNTED}.get(options.workload, ())
+    counted = COUNTED.get(options.workload, ())
     figures |= {name: sum(run.counts.get(name, 0) for run in done) for name in counted}
     if options.plan:
         figures["not_simulated"] = sorted({each for run in done for each in run.skipped})

@@ -157,7 +157,7 @@ class AppliedLog:
         self.applied.update(
             each
             for each, result in zip(entry.commands, batch.results, strict=True)
-            if not _is_repeated(each, result)
+            if not is_repeated(each, result)
         )
         for listener in self.listeners:
             listener(applied)
@@ -219,7 +219,7 @@ class AppliedLog:
         return self.at[self.indexes[at - 1]].revision if at else 1
 
 
-def _is_repeated(command: Command, result: Result) -> bool:
+def is_repeated(command: Command, result: Result) -> bool:
     """Whether the server skipped a mutation because its request ID was a duplicate or was no longer
     valid.
     """

@@ -17,6 +17,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft_chaos.simulation.application import Bounds, Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.clients import Clients
+from kvraft_chaos.simulation.etcd_clients import ETCD, EtcdClients
 from kvraft_chaos.simulation.invariants import Violation
 from kvraft_chaos.simulation.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.node import Settings
@@ -55,6 +56,9 @@ SMALL = Bounds(
         watch_message_bytes=700,
         watch_buffer_revisions=12,
         watch_slice_revisions=8,
+        retry_requests=24,
+        node_sessions=2,
+        node_session_idle_ms=1_000,
     ),
 )
 """Server limits, lowered so that even a short simulation reaches all of them.
@@ -162,9 +166,11 @@ class Campaign:
         *,
         release: Release | None = None,
         horizon: float | None = None,
+        upgrades: bool = False,
     ) -> None:
         """Prepare a run. `release` is an older release that all nodes run initially, and `horizon`
-        is the duration of fault injection in seconds.
+        is the duration of fault injection in seconds. With `upgrades`, the nodes start at the
+        previous cluster version even without a `release`.
         """
         self._seed = seed
         self._horizon = HORIZON if horizon is None else horizon
@@ -180,11 +186,11 @@ class Campaign:
             node.speed.fsync = (0.0005, 0.010)
             node.speed.task = (0.002, 0.05)
             node.speed.stall = 1.5
-        self._upgrade = release and RollingUpgrade(self._world, seed, release)
+        self._upgrade = RollingUpgrade(self._world, seed, release) if release or upgrades else None
         self._plan = draw_plan(seed, self._world.names, self._horizon) if plan is None else plan
 
     def _settings(self, drawn: Settings) -> Settings:
-        return drawn if self._workload is None else with_history(drawn)
+        return drawn if self._workload in (None, ETCD) else with_history(drawn)
 
     def _nemesis(self) -> Nemesis:
         return Nemesis(self._world)
@@ -233,6 +239,8 @@ class Campaign:
     def _clients(self) -> Clients | WorkloadClients:
         if self._workload is None:
             return Clients(self._world, self._seed, self._horizon)
+        if self._workload == ETCD:
+            return EtcdClients(self._world, self._seed, self._horizon)
         return WorkloadClients(self._world, self._seed, self._horizon, self._workload)
 
     def _run_faults(self, nemesis: Nemesis, clients: Clients | WorkloadClients) -> None:

@@ -83,6 +83,7 @@ class ModelWatch:
             ("leases", leases, sorted(model.leases)),
             ("places", [machine.place_count], [len(model.places)]),
             ("sessions", [machine.session_count], [len(model.identities.sessions)]),
+            ("compaction floor", [machine.etcd_floor], [model.floor]),
             ("oldest revision", [machine.compacted_revision], [model.compacted]),
         ):
             self._compare("wrong-state", what, ours, models)

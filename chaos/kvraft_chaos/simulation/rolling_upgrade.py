@@ -13,6 +13,7 @@ from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
+from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.world import World
 
 REPLACING = (1.0, 12.0)
@@ -34,14 +35,16 @@ class RollingUpgrade:
     upgrade, the test keeps trying to change a cluster limit, which release 0.1 does not support.
     """
 
-    def __init__(self, world: World, seed: int, release: Release) -> None:
+    def __init__(self, world: World, seed: int, release: Release | None) -> None:
+        """Without a `release`, old nodes run the current code, limited to the previous version."""
         self._world, self._release = world, release
+        self._old_version = release.version if release else NEWEST_VERSION - 1
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0
         """Number of requests to change a cluster limit that have succeeded."""
         for node in world.nodes.values():
-            node.release, node.command_version = release, release.version
+            node.release, node.command_version = release, self._old_version
 
     def start(self) -> None:
         """Schedule the upgrades and rollbacks."""
@@ -50,18 +53,18 @@ class RollingUpgrade:
         begin, end = REPLACING
         time = begin + chance.waiting_time(PAUSE)
         while time < end:
-            release = self._release if chance.happens(BACK) else None
-            after(time, partial(self._replace, chance.pick(others), release))
+            is_old = chance.happens(BACK)
+            after(time, partial(self._replace, chance.pick(others), is_old=is_old))
             time += chance.waiting_time(PAUSE)
         for number, name in enumerate([*others, self._last]):
-            after(end + number * chance.between(0.1, PAUSE), partial(self._replace, name, None))
+            after(end + number * chance.between(0.1, PAUSE), partial(self._replace, name))
         self._ask()
 
     def finish(self) -> None:
         """Upgrade any nodes that still run the old release."""
         for node in self._world.nodes.values():
-            if node.release is not None:
-                self._replace(node.name, None)
+            if _is_old(node):
+                self._replace(node.name)
 
     def judge(self) -> None:
         """Check that the upgrade completed: all nodes use the newest protocol version, and a
@@ -74,11 +77,11 @@ class RollingUpgrade:
             if used != NEWEST_VERSION:
                 self._world.invariants.report("not-upgraded", f"{node.name} uses version {used}")
 
-    def _replace(self, name: str, release: Release | None) -> None:
+    def _replace(self, name: str, *, is_old: bool = False) -> None:
         node = self._world.nodes[name]
-        node.release = release
-        node.command_version = release.version if release else NEWEST_VERSION
-        self._world.log.append(f"{self._world.now:9.4f} {name} gets {'old' if release else 'new'}")
+        node.release = self._release if is_old else None
+        node.command_version = self._old_version if is_old else NEWEST_VERSION
+        self._world.log.append(f"{self._world.now:9.4f} {name} gets {'old' if is_old else 'new'}")
         if node.process is not None:
             node.crash()
             node.start()
@@ -87,7 +90,7 @@ class RollingUpgrade:
         world, chance = self._world, self._chance
         node = world.nodes[chance.pick(world.names)]
         world.scheduler.after(ASK, self._ask)
-        if node.process is None or node.release is not None:
+        if node.process is None or _is_old(node):
             return
         store = application(node)
         command = SetLimits((Limit("leases", chance.pick((20_000, 30_000))),))
@@ -100,3 +103,7 @@ class RollingUpgrade:
             outcome.reason is Reason.UPGRADE_PENDING and outcome.outcome is not Outcome.NOT_APPLIED
         ):
             self._world.invariants.report("wrong-outcome", outcome.message)
+
+
+def _is_old(node: SimulatedNode) -> bool:
+    return node.release is not None or node.command_version < NEWEST_VERSION

@@ -13,6 +13,7 @@ from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
+from kvraft_chaos.simulation.etcd_clients import ETCD
 from kvraft_chaos.simulation.liveness import LivenessCampaign
 from kvraft_chaos.simulation.members import MEMBERS, MembersCampaign
 from kvraft_chaos.simulation.mutants import MUTANTS
@@ -27,6 +28,8 @@ from kvraft_chaos.simulation.schedules import SCHEDULES
 
 CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
+UPGRADE_EVERY = 3
+"""In the `etcd` workload, the multiples of this number are seeds with a rolling upgrade."""
 
 
 def run_seed(
@@ -66,7 +69,8 @@ def run_seed(
             return MembersCampaign(seed, switches, plan).run()
         if liveness:
             return LivenessCampaign(seed, size, switches, plan, workload).run()
-        return Campaign(seed, size, switches, plan, workload, release=_release(released)).run()
+        old, upgrades = _release(released), workload == ETCD and seed % UPGRADE_EVERY == 0
+        return Campaign(seed, size, switches, plan, workload, release=old, upgrades=upgrades).run()
 
 
 @cache

@@ -1,0 +1,56 @@
+"""The commands of etcd's API against the model, with snapshots and reloads during their replies.
+
+A longer run: `python -m core_campaign --etcd` (see there).
+"""
+
+from collections import Counter
+
+import pytest
+from core_campaign import SMALL_PIECES, EtcdCampaign
+
+from kvraft.core.commands import Reason
+from kvraft_chaos.simulation.mutants import MUTANTS
+from kvraft_chaos.simulation.mutants.etcd import COMMANDS
+
+
+@pytest.fixture(autouse=True)
+def _small_pieces(monkeypatch):
+    for name, size in SMALL_PIECES.items():
+        monkeypatch.setattr(name, size)
+
+
+def test_long_runs_agree_with_the_model_and_produce_every_answer():
+    answers = Counter()
+    for seed in range(6):
+        campaign = EtcdCampaign(seed)
+        campaign.run(700)
+        answers += campaign.pair.answers
+    assert answers.keys() >= {
+        "EtcdResult",
+        "LeaseResult",
+        "Replayed",
+        Reason.COMPACTED,
+        Reason.FENCE_REQUIRED,
+        Reason.FUTURE,
+        Reason.INVARIANT,
+        Reason.KEY_NOT_FOUND,
+        Reason.LEASE_EXISTS,
+        Reason.LEASE_FULL,
+        Reason.LEASE_NOT_FOUND,
+        Reason.STALE_FENCE,
+        Reason.TOO_LARGE,
+        Reason.TOO_MANY_ENTRIES,
+        Reason.TOO_MANY_LEASES,
+        Reason.TTL_OUT_OF_RANGE,
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name, it in MUTANTS.items() if it.schedule == COMMANDS])
+def test_random_commands_detect_each_mutant(name):
+    def run():
+        for seed in range(30):
+            EtcdCampaign(seed).run(1_000)
+
+    with MUTANTS[name].apply(), pytest.raises(AssertionError):
+        run()
