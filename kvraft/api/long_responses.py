@@ -4,6 +4,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Final
 
 from kvraft.api.errors import CallError
@@ -11,11 +12,12 @@ from kvraft.api.requests import ReadOptions
 from kvraft.core.machine import StateMachine
 
 LARGE_BYTES: Final = 256 << 10
-"""An incomplete response of this size waits until the older large responses are complete."""
+"""A response that is expected to reach this size counts as large."""
 SMALL_TURNS: Final = 2
 """Number of smaller incomplete responses that continue per event loop iteration."""
 JOINED_BYTES: Final = 16 << 10
 """Adjacent parts of an encoded response are joined up to this size."""
+_EXPECTED_BYTES: Final = attrgetter("expected_bytes")
 
 
 class EncodedResponse:
@@ -60,6 +62,9 @@ class LongResponse(ABC):
     options: ReadOptions
     """After a write: the read that precedes the first slice."""
     built_bytes = 0
+    """The memory that the incomplete response holds."""
+    expected_bytes = 0
+    """An estimate of the final size."""
 
     @abstractmethod
     def advance(self, machine: StateMachine) -> EncodedResponse | None:
@@ -74,7 +79,8 @@ class Turns:
     """Lets a few of a node's long responses continue in each event loop iteration.
 
     Other calls and heartbeats thus wait for a few slices at most. Large responses are completed
-    one after another, because growing all of them at once could exhaust the memory budget.
+    one after another, because growing all of them at once could exhaust the memory budget. The
+    oldest goes first, and alongside it the smallest, which thus never waits for a huge response.
     """
 
     def __init__(self) -> None:
@@ -85,7 +91,7 @@ class Turns:
 
     def wait(self, response: LongResponse, resume: Callable[[], None]) -> None:
         """Call `resume` once, when the response may build its next slice."""
-        if response.built_bytes < LARGE_BYTES:
+        if response.expected_bytes < LARGE_BYTES:
             self._small[response] = resume
         else:
             self._large[response] = resume
@@ -103,13 +109,13 @@ class Turns:
 
     def _give_turns(self) -> None:
         self._is_scheduled = False
-        small = self._small
+        small, large = self._small, self._large
         resumed = [small.popitem(last=False)[1] for _ in range(min(len(small), SMALL_TURNS))]
-        for response, resume in self._large.items():
-            if resume is not None:
-                self._large[response] = None
-                resumed.append(resume)
-                break
+        if waiting := [response for response, resume in large.items() if resume is not None]:
+            for response in waiting[0], min(waiting, key=_EXPECTED_BYTES):
+                if (resume := large[response]) is not None:
+                    large[response] = None
+                    resumed.append(resume)
         for each in resumed:
             each()
         if resumed:  # scheduled last, so that the resumed responses are waiting again by then

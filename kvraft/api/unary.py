@@ -9,7 +9,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.gateway import Gateway, GetState
 from kvraft.api.limits import ServiceLimits
-from kvraft.api.long_responses import EncodedResponse, LongResponse, Turns
+from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse, LongResponse, Turns
 from kvraft.api.requests import Unreadable
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
@@ -179,6 +179,15 @@ class DataCall:
     def is_read(self) -> bool:
         """Return whether the call is a read that has not failed, so that `respond` may wait."""
         return callable(self._outcome)
+
+    def wait_for_turn(self) -> None:
+        """Have `on_ready` called again, because a long response could not use its last turn."""
+        assert self._long is not None
+        self._method.turns.wait(self._long, self._on_ready)
+
+    def is_large(self) -> bool:
+        """Return whether the incomplete response is expected to be large."""
+        return self._long is not None and self._long.expected_bytes >= LARGE_BYTES
 
     def built_bytes(self) -> int:
         """Return the size of a long read's incomplete response."""

@@ -93,6 +93,12 @@ class Selection:
         """The number of keys in the range, regardless of the filters and the limit."""
         return self._read.count or 0
 
+    def expected_bytes(self, first: list[Row]) -> int:
+        """Estimate the size of the response from its first batch, which must not be empty."""
+        limit = self._request.limit if self._request.limit > 0 else self.count
+        keys = len(first) if has_filters(self._request) else min(self.count, limit)
+        return self._bytes_of(first) * keys // len(first)
+
     def batches(self) -> Iterator[list[Row]]:
         """Yield the keys up to the limit. The caller may pause after any batch, even if empty."""
         for rows in self._scanned() if is_in_key_order(self._request) else self._sorted():
@@ -212,6 +218,9 @@ def build_range(
     encoded = EncodedResponse()
     for rows in selection.batches():
         if rows:
+            if not encoded.size:
+                space.expected_bytes = space.encoded_bytes + selection.expected_bytes(rows)
+                yield
             part = kv_pb2.RangeResponse()
             add_rows(part.kvs.add, rows, with_values=with_values)
             data = part.SerializeToString()

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -34,6 +35,7 @@ class Workspace:
     max_bytes: int
     encoded_bytes: int = 0
     sorted_rows: int = 0
+    expected_bytes: int = 0
 
     def too_large(self) -> EtcdError:
         """Return the error for a response that exceeds `max_bytes`."""
@@ -65,9 +67,13 @@ class SlicedResponse(LongResponse):
             self._running = space, self._build(space)
         space, building = self._running
         space.machine, enough = machine, space.encoded_bytes + LARGE_BYTES
+        # A response that turns out to be large must wait for its turn before it grows.
+        large = LARGE_BYTES if self.expected_bytes < LARGE_BYTES else inf
         try:
             next(building)
-            while space.encoded_bytes < enough and monotonic() < until:
+            while space.encoded_bytes < enough and space.expected_bytes < large:
+                if monotonic() >= until:
+                    break
                 next(building)
         except StopIteration as end:
             response: EncodedResponse = end.value
@@ -76,6 +82,7 @@ class SlicedResponse(LongResponse):
             self._on_history_lost(error)
         else:
             self.built_bytes = space.encoded_bytes + space.sorted_rows * SORTED_ROW_BYTES
+            self.expected_bytes = max(self.expected_bytes, space.expected_bytes, self.built_bytes)
         return None
 
     def _on_history_lost(self, error: HistoryLostError) -> None:

@@ -1,5 +1,6 @@
 """The alternative gRPC frontend: grpcio's server. It is slower, and the reference in tests."""
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
@@ -8,6 +9,7 @@ import grpc.aio
 
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.api.services import Method, Services
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (
@@ -108,7 +110,10 @@ def _handler_of(services: Services, method: Method) -> Any:
             context = context_of(services, method, rpc.peer(), metadata, rpc.time_remaining())
             request = decode(request)
             if not method.streams_responses:
-                return encode(await method.handler(request, context))
+                response = await method.handler(request, context)
+                if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:
+                    return await asyncio.to_thread(encode, response)  # joining releases the GIL
+                return encode(response)
             if context.cluster is not None:
                 await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
             return await method.handler(request, context, lambda each: rpc.write(encode(each)))

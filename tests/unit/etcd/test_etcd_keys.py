@@ -1,7 +1,7 @@
 """etcd's KV service gives the answers and the errors that etcd 3.7 gives."""
 
-import grpc
 import pytest
+from etcd_requests import ALL, failure, operations, send, then
 from service_wire import FRONTENDS
 
 from kvraft.etcd.kv_pb2 import (
@@ -16,33 +16,6 @@ from kvraft.etcd.kv_pb2 import (
 from kvraft.etcd.kv_pb2_grpc import KVStub
 
 pytestmark = pytest.mark.asyncio
-
-ALL = {"key": b"\0", "range_end": b"\0"}
-FIELDS = {
-    RangeRequest: "request_range",
-    PutRequest: "request_put",
-    DeleteRangeRequest: "request_delete_range",
-    TxnRequest: "request_txn",
-}
-
-
-def operations(*requests):
-    return [RequestOp(**{FIELDS[type(each)]: each}) for each in requests]
-
-
-def then(*requests, **more):
-    return TxnRequest(success=operations(*requests), **more)
-
-
-def send(kv, request):
-    name = type(request).__name__.removesuffix("Request")
-    return getattr(kv, name.replace("Compaction", "Compact"))(request)
-
-
-async def failure(call):
-    with pytest.raises(grpc.aio.AioRpcError) as raised:
-        await call
-    return raised.value.code().name, raised.value.details().removeprefix("etcdserver: ")
 
 
 def pairs(entries):

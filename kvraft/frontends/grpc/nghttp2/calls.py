@@ -176,7 +176,11 @@ class _DataCall(_Call):
 
     def respond(self) -> None:
         try:
-            if (response := self._call.respond()) is None:
+            if self._stream.has_missed_turn:
+                self._stream.has_missed_turn = False
+                self._call.wait_for_turn()
+            elif (response := self._call.respond()) is None:
+                self._stream.is_large = self._call.is_large()
                 self._stream.retain(self._call.built_bytes() - self._stream.retained)
             elif type(response) is EncodedResponse:
                 self._stream.reply_in_parts(response.parts)

@@ -18,7 +18,9 @@ SLICE_BYTES: Final = 8 << 10
 and the memory into which compressed headers can expand.
 """
 UNREAD_REPLY_BYTES: Final = 1 << 20
-"""The node postpones the reads of a connection while this many bytes of responses are unsent."""
+"""The node postpones the reads of a connection while this many bytes of responses are unsent.
+Large responses are counted separately, and postpone only each other.
+"""
 QUIET_BYTES: Final = 16 << 10
 """grpc-go and grpcio ping after each response to size their windows. With less traffic than this,
 the reply is delayed until the next response, which saves a write and a read per call.
@@ -64,7 +66,9 @@ class Connection(asyncio.BufferedProtocol):
         self._postponed_bytes = 0
         self._blocked: set[Stream] = set()
         """The streams with queued data that flow control or the socket has held back."""
-        self._unsent = self._unsent_replies = 0
+        self._unsent = self._unsent_replies = self._unsent_large = 0
+        self._waiting_large: dict[Stream, None] = {}
+        """The large responses that continue when the client has read the earlier large ones."""
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
         self._refused: set[Stream] = set()
@@ -190,6 +194,8 @@ class Connection(asyncio.BufferedProtocol):
             self._ready.pop(stream, None)
             if self._postponed:
                 self._postponed_bytes -= self._postponed.pop(stream, 0)
+            if stream.is_large:
+                self._waiting_large.pop(stream, None)
             self._half_open.discard(stream)
             stream.close()
 
@@ -252,8 +258,10 @@ class Connection(asyncio.BufferedProtocol):
                 break
             if (call := stream.call) is None:
                 continue
-            if not has_room and (held := call.read_bytes()) is not None:
-                postponed[stream] = held
+            if stream.is_large and self._unsent_large >= UNREAD_REPLY_BYTES:
+                self._waiting_large[stream], stream.has_missed_turn = None, True
+            elif not has_room and (held := call.read_bytes()) is not None:
+                postponed[stream], stream.has_missed_turn = held, stream.is_large
                 self._postponed_bytes += held
             else:
                 call.respond()
@@ -294,7 +302,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def note_unsent(self, stream: Stream, before: int) -> None:
         self._unsent += stream.unsent - before
-        if stream.is_unary:
+        if stream.is_large:
+            self._unsent_large += stream.unsent - before
+            if self._waiting_large and self._unsent_large < UNREAD_REPLY_BYTES:
+                self._ready.update(self._waiting_large)
+                self._waiting_large.clear()
+                self.flush_soon()
+        elif stream.is_unary:
             self._unsent_replies += stream.unsent - before
             if self._postponed and not stream.unsent:
                 self.flush_soon()

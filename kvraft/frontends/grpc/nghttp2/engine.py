@@ -43,6 +43,7 @@ the calls after that point as unprocessed although it passes them on to the node
 HEADER_FIELDS: Final = 256
 OUTPUT_BYTES: Final = 256 << 10
 """Maximum amount of response data in one write to the socket."""
+_LOWEST: Final = ngh2.Priority(urgency=7)
 
 
 class Events(Protocol):
@@ -87,6 +88,7 @@ class Engine:
                 Setting.MAX_CONCURRENT_STREAMS: limits.streams,
                 Setting.INITIAL_WINDOW_SIZE: limits.stream_window_bytes,
                 Setting.MAX_HEADER_LIST_SIZE: limits.header_bytes,
+                Setting.NO_RFC7540_PRIORITIES: 1,  # the library needs it for `send_last`
             }
         )
         session.set_local_window_size(CONNECTION_WINDOW)
@@ -182,6 +184,11 @@ class Engine:
             self._session.send_trailers(stream_id, trailers)
         except NGH2Error:
             pass
+
+    def send_last(self, stream_id: int) -> None:
+        """Let other streams overtake this one. By default, older streams send their data first."""
+        with suppress(NGH2Error):
+            self._session.set_stream_priority(stream_id, _LOWEST, ignore_client_signal=True)
 
     def reset(self, stream_id: int, code: int) -> None:
         """Close a stream. The reset overtakes the stream's queued data and trailers."""

@@ -100,7 +100,9 @@ class Stream:
         "deadline",
         "has_ended",
         "has_headers",
+        "has_missed_turn",
         "id",
+        "is_large",
         "is_request_complete",
         "is_unary",
         "retained",
@@ -115,6 +117,10 @@ class Stream:
         """The client's deadline on the event loop's clock."""
         self.unsent = self._largest = self.retained = self._unacknowledged = 0
         self.is_unary = self.has_headers = self.has_ended = False
+        self.is_large = False
+        """Whether the call has a large response, behind which the other calls must not wait."""
+        self.has_missed_turn = False
+        """Whether a large response was postponed. All of these must not continue at once."""
         self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
@@ -204,6 +210,8 @@ class Stream:
         if not self.has_headers:
             self.has_headers = True
             link.engine.send_headers(self.id, _OPENING)
+        if self.is_large:
+            link.engine.send_last(self.id)
         link.engine.send_data(self.id, _PREFIX.pack(0, size) + first)
         for part in rest:
             link.engine.send_data(self.id, part)
