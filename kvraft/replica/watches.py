@@ -5,7 +5,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
 from kvraft.core.commands import Outcome, Reason
@@ -32,7 +32,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class WatchSpec:
-    """What a watch observes: a key, a prefix or a key range, and the types of events."""
+    """What a watch observes (a key, a prefix or a key range), and how it gets the events."""
 
     kind: Kind
     start: bytes
@@ -42,6 +42,10 @@ class WatchSpec:
     """Whether each event includes the key's previous value."""
     no_puts: bool = False
     no_deletes: bool = False
+    whole_revisions: bool = False
+    """Whether a revision's events stay in one message, however large that message becomes."""
+    needs_leader: bool = True
+    """Whether the watch is closed when the node has been without a leader for too long."""
 
     def has(self, key: bytes) -> bool:
         match self.kind:
@@ -64,8 +68,10 @@ class Change:
     def __init__(self, revision: int, event: Event) -> None:
         self.revision = revision
         self.event = event
-        self.encoded: list[bytes | None] = [None, None]
-        """Cached encodings of the event: first without, then with the key's previous value."""
+        self.encoded: list[bytes | None] = [None, None, None, None]
+        """Cached encodings of the event, without and with the key's previous value. The first two
+        are for kvraft's API, and the last two for etcd's.
+        """
 
     def size(self, *, previous: bool) -> int:
         """Return the event's size in bytes, as counted toward buffer and message limits."""
@@ -333,6 +339,19 @@ class Watcher:
         self._waiting = not self.is_behind
         return None
 
+    def take_through(self, revision: int) -> Message | None:
+        """Return the next buffered events up to `revision`, without waiting for the hub's next
+        round of deliveries. Return None if none are left, or if the watch is behind or closed.
+
+        The hub must have been fed `revision`. Later events stay in the buffer for `take`.
+        """
+        if self.next_chunk < 0 or self.ended is not None:
+            return None
+        chunks = self.topic.chunks_from(self.next_chunk)
+        changes, _ = self._pack(takewhile(lambda chunk: chunk.revision <= revision, chunks))
+        self._skip_sent()
+        return Message(changes, self.position, is_mark=False) if changes else None
+
     def wake(self) -> None:
         if self._waiting:
             self._waiting = False
@@ -374,16 +393,18 @@ class Watcher:
         return Message(changes, self.position, is_mark)
 
     def _from_buffer(self) -> list[Change]:
-        topic = self.topic
-        changes, is_all = self._pack(topic.chunks_from(self.next_chunk))
-        for chunk in topic.chunks_from(self.next_chunk):
-            if chunk.revision > self.position:
-                break
-            self.next_chunk += 1
+        changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
+        self._skip_sent()
         if is_all:
             self.position = max(self.position, self._hub.past().revision)
             self.is_due = False
         return changes
+
+    def _skip_sent(self) -> None:
+        for chunk in self.topic.chunks_from(self.next_chunk):
+            if chunk.revision > self.position:
+                break
+            self.next_chunk += 1
 
     def _from_history(self) -> list[Change]:
         past, limits = self._hub.past(), self._hub.limits
@@ -441,6 +462,8 @@ class Watcher:
         return picked, True
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
+        if self.topic.spec.whole_revisions:
+            return list(chunk.changes)
         begin = end = self._part
         size = 0
         for change in chunk.changes[begin:]:
@@ -493,6 +516,7 @@ class WatchHub:
         self._alarm = alarm
         self._topics = Topics()
         self._watchers: dict[Watcher, None] = {}
+        self._needing_leader: dict[Watcher, None] = {}
         self._marks: Deadlines[Watcher] = Deadlines()
         self._news: dict[Topic, None] = {}
         self._to_wake: deque[Watcher] = deque()
@@ -526,7 +550,7 @@ class WatchHub:
         past = self.past()
         # Revision 1 is the empty store, which has no events.
         position = past.revision if start is None else max(start - 1, 1)
-        denied = self._denied()
+        denied = self._denied(spec)
         if denied is not None:
             return denied
         if position < past.compacted_revision:
@@ -537,6 +561,8 @@ class WatchHub:
         topic = self._topics.join(spec)
         watcher = Watcher(self, topic, position, progress_ms / 1000, on_news)
         self._watchers[watcher] = None
+        if spec.needs_leader:
+            self._needing_leader[watcher] = None
         self._marks.add(watcher)
         return watcher
 
@@ -568,10 +594,10 @@ class WatchHub:
             self._led_at = now
         if not self._watchers:
             return
-        if not is_led and self._is_leaderless(now):
+        if not is_led and self._needing_leader and self._is_leaderless(now):
             text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
-            self._end_all(Reason.NO_QUORUM, text)
-            return
+            for watcher in list(self._needing_leader):
+                watcher.end(Reason.NO_QUORUM, text)
         for watcher in self._marks.take_due(now):
             self._check_progress(watcher, now, is_led=is_led)
         if self._news and now >= self._flush_at and not self._to_wake:
@@ -582,12 +608,14 @@ class WatchHub:
     def stop(self, message: str) -> None:
         """Close all watches and reject new ones, because the node is shutting down."""
         self._stopped = message
-        self._end_all(Reason.SHUTTING_DOWN, message)
+        for watcher in list(self._watchers):
+            watcher.end(Reason.SHUTTING_DOWN, message)
 
     # -- called by the watches
 
     def on_closed(self, watcher: Watcher) -> None:
         del self._watchers[watcher]
+        self._needing_leader.pop(watcher, None)
         self._marks.discard(watcher)
         watcher.topic.readers.pop(watcher, None)
         self._topics.leave(watcher.topic)
@@ -601,24 +629,20 @@ class WatchHub:
 
     # -- internal methods
 
-    def _denied(self) -> Denied | None:
+    def _denied(self, spec: WatchSpec) -> Denied | None:
         if self._stopped is not None:
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self.limits.watches
         if len(self._watchers) >= limit:
             text = f"too many watches are open on this node (limit {limit})"
             return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
-        if self._is_leaderless(self._alarm.now()):
+        if spec.needs_leader and self._is_leaderless(self._alarm.now()):
             text, retry_ms = "this node knows no leader", self.limits.retry_ms
             return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         return None
 
     def _is_leaderless(self, now: float) -> bool:
         return (now - self._led_at) * 1000 >= self.limits.watch_leaderless_ms
-
-    def _end_all(self, reason: Reason, text: str) -> None:
-        for watcher in list(self._watchers):
-            watcher.end(reason, text)
 
     def _buffer(self, revision: Revision) -> None:
         found: dict[Topic, list[Change]] = {}
