@@ -173,6 +173,13 @@ def _mebibytes(value: object, *, option: str) -> int:
     return int(text)
 
 
+def _milliseconds(value: object, *, option: str) -> int:
+    text = str(value)
+    if not (text.isascii() and text.isdigit()) or not 100 <= int(text) <= 3_600_000:
+        raise ConfigError(f"{option}: expected 100 to 3600000 milliseconds, got {text!r}")
+    return int(text)
+
+
 class ValueType(NamedTuple):
     """How the values of a setting are written and validated."""
 
@@ -213,6 +220,7 @@ SWITCH = ValueType(
 )
 BOOLEAN = SWITCH._replace(argument={"metavar": "true|false", "nargs": "?", "const": "true"})
 MEBIBYTES = ValueType("integer", _mebibytes, {"metavar": "N"}, reads_empty=True)
+MILLISECONDS = MEBIBYTES._replace(read=_milliseconds)
 
 
 # -- The table of settings
@@ -314,6 +322,9 @@ SETTINGS = {each.name: each for each in (
     Setting("state_mib", MEBIBYTES,
             "Soft limit on the total size of keys and values, in MiB. The median of the voters' "
             "values applies, unless the limit state_bytes is set.", default="512"),
+    Setting("etcd_progress_ms", MILLISECONDS,
+            "Interval between the progress notifications of an idle etcd watch that has requested "
+            "them, in milliseconds.", default="600000"),
 )}  # fmt: skip
 
 
@@ -362,6 +373,7 @@ class ServerConfig:
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
     state_mib: int
+    etcd_progress_ms: int
     http_listen: Address | None
     metrics_listen: Address | None
     """The listener for metrics and health probes, which requires no client certificate."""
@@ -748,6 +760,7 @@ def _build(settings: Values) -> ServerConfig:
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
         state_mib=_value(settings, "state_mib"),
+        etcd_progress_ms=_value(settings, "etcd_progress_ms"),
         http_listen=listeners["http_listen"],
         metrics_listen=listeners["metrics_listen"],
         http_hosts=frozenset(_value(settings, "http_host") or ())

@@ -126,6 +126,13 @@ class Calls:
             request.answer = future
         return future
 
+    def step_of(self, call: RequestContext) -> RequestContext:
+        """Return the context for one read or write of a long call, with a deadline of its own."""
+        left = call.remaining(self.gateway.now())
+        if left is not None and left > self.limits.deadline_ms / 1000:
+            left = None
+        return self.gateway.context(call.caller, call.cluster, left, call.metadata)
+
     def result_of(
         self,
         header: kv_pb2.ResponseHeader,

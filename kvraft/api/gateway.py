@@ -17,6 +17,7 @@ from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.core.commands import Acquire, Command, Outcome, Reason
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
+from kvraft.core.state import EMPTY_REVISION
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Denied, Done
@@ -166,6 +167,17 @@ class Gateway:
     def revision(self) -> int:
         """The newest revision that this node has applied."""
         return self._node.machine.revision
+
+    @property
+    def oldest_etcd_watch(self) -> int:
+        """The oldest revision from which a watch of etcd's API can start."""
+        machine = self._node.machine
+        trimmed = machine.compacted_revision
+        return max(machine.etcd_floor, trimmed + 1 if trimmed > EMPTY_REVISION else EMPTY_REVISION)
+
+    def since_applied_ms(self) -> int:
+        """Return the time since the last applied entry, by which the state's cluster time lags."""
+        return int((self.now() - self._node.applied_at) * 1000)
 
     @property
     def is_leader(self) -> bool:

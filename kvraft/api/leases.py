@@ -29,21 +29,27 @@ from kvraft.v1 import lease_pb2
 
 
 class _Asked(NamedTuple):
-    work: CommandCall[lease_pb2.KeepAliveResponse]
+    work: CommandCall[Any]
     answer: "asyncio.Future[Answer | Denied]"
 
 
-Begin = Callable[[lease_pb2.KeepAliveRequest], CommandCall[lease_pb2.KeepAliveResponse]]
+Begin = Callable[[Any], CommandCall[Any]]
+"""Converts a keepalive request into a call."""
 
 
 class KeepAliveStream:
     """Serves one stream of lease keepalives, and limits the number of unanswered requests."""
 
     def __init__(
-        self, calls: Calls, begin: Begin, context: RequestContext, send: Send[Any]
+        self,
+        calls: Calls,
+        begin: Begin,
+        response_type: type,
+        context: RequestContext,
+        send: Send[Any],
     ) -> None:
         self._calls = calls
-        self._begin = begin
+        self._begin, self._response_type = begin, response_type
         self._context = context
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
         # This queue needs no size limit, because the semaphore limits the pending keepalives.
@@ -51,14 +57,14 @@ class KeepAliveStream:
         self._reader: asyncio.Task[None] | None = None
         self._unanswered = Unanswered(calls.buffers, send, lambda: CALL_BYTES * self._asked.qsize())
 
-    async def run(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
+    async def run(self, requests: AsyncIterator[Any]) -> None:
         """Serve until the client closes the stream; raise CallError if a keepalive fails."""
         self._reader = reader = asyncio.create_task(self._read(requests))
         try:
             while (item := await self._asked.get()) is not None:
                 if isinstance(item, CallError):
                     raise item
-                response = lease_pb2.KeepAliveResponse()
+                response = self._response_type()
                 item.work.write(response, await item.answer)
                 await self._unanswered.send(response)
                 self._slots.release()
@@ -73,7 +79,7 @@ class KeepAliveStream:
             self._reader.cancel()
         self._asked.put_nowait(reason)
 
-    async def _read(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
+    async def _read(self, requests: AsyncIterator[Any]) -> None:
         try:
             async for request in requests:
                 if isinstance(request, Unreadable):
@@ -87,14 +93,9 @@ class KeepAliveStream:
         finally:
             self._asked.put_nowait(None)
 
-    def _ask(self, request: lease_pb2.KeepAliveRequest) -> _Asked:
-        """Submit one keepalive with its own deadline, because the stream may have no deadline."""
-        calls, stream = self._calls, self._context
-        work, left = self._begin(request), stream.remaining(calls.gateway.now())
-        if left is not None and left > calls.limits.deadline_ms / 1000:
-            left = None
-        context = calls.gateway.context(stream.caller, stream.cluster, left)
-        return _Asked(work, calls.submit(context, work.command))
+    def _ask(self, request: object) -> _Asked:
+        calls, work = self._calls, self._begin(request)
+        return _Asked(work, calls.submit(calls.step_of(self._context), work.command))
 
 
 # -- The service
@@ -118,7 +119,7 @@ class LeaseService:
         lease_id = request.lease_id
 
         def write(response: lease_pb2.KeepAliveResponse, answer: Answer | Denied) -> None:
-            if isinstance(answer, Answer) and _is_gone(answer.result):
+            if isinstance(answer, Answer) and is_gone(answer.result):
                 self._gateway.fill_header(response.header, answer.revision)
             else:
                 response.ttl_ms = self.calls.result_of(response.header, answer, LeaseResult).ttl_ms
@@ -188,10 +189,11 @@ class LeaseService:
         send: Send[Any],
     ) -> None:
         """Answer keepalives in order, until the client closes the stream or a keepalive fails."""
-        await self.streams.run(
-            KeepAliveStream(self.calls, self.keep_alive, context, send), requests
-        )
+        response_type = lease_pb2.KeepAliveResponse
+        stream = KeepAliveStream(self.calls, self.keep_alive, response_type, context, send)
+        await self.streams.run(stream, requests)
 
 
-def _is_gone(result: Result) -> bool:
+def is_gone(result: Result) -> bool:
+    """Return whether a command was rejected because its lease does not exist."""
     return isinstance(result, Refused) and result.reason is Reason.LEASE_NOT_FOUND

@@ -91,6 +91,10 @@ class ServiceLimits:
     """
     watch_progress_max_ms: int = 3_600_000
     """Maximum progress interval that a watch may request."""
+    etcd_progress_ms: int = 600_000
+    """Interval between the progress notifications of an idle etcd watch that has requested them.
+    The setting `etcd_progress_ms` changes it.
+    """
     backup_chunk_bytes: int = 256 << 10
     """Size of the chunks in which a backup is sent."""
     backups: int = 2

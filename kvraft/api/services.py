@@ -100,6 +100,7 @@ class Figures(NamedTuple):
     watches: int
     watch_lag: int
     watch_ends: Mapping[str, int]
+    history_age_s: float
     last_backup_s: float
 
 
@@ -204,8 +205,15 @@ class Services:
             watches=len(node.watches),
             watch_lag=node.watches.lag(),
             watch_ends=node.watches.ends,
+            history_age_s=self._history_age_s(),
             last_backup_s=self.backups.last_sent_s,
         )
+
+    def _history_age_s(self) -> float:
+        machine = self._node.machine
+        if (oldest_ms := machine.oldest_event_ms) is None:
+            return 0.0
+        return (machine.cluster_time_ms - oldest_ms + self.gateway.since_applied_ms()) / 1000
 
     def stop(self) -> None:
         """Report NOT_SERVING, and close all streams with an error that names the leader."""

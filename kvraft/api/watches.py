@@ -79,11 +79,26 @@ def encoded(change: Change, *, previous: bool) -> bytes:
     return data
 
 
+class HistoryTurns:
+    """Makes the watches that read past events take turns, one per event loop iteration."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+
+    async def take(self, watcher: Watcher) -> Message | None:
+        """Return the watch's next message, or None if no message is ready."""
+        if not watcher.is_behind:
+            return watcher.take()
+        async with self._lock:
+            message = watcher.take()
+            await asyncio.sleep(0)
+        return message
+
+
 class WatchService:
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
-        self._history = asyncio.Lock()
-        """Makes the watches that read past events take turns, one per event loop iteration."""
+        self._turns = HistoryTurns()
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
@@ -96,7 +111,7 @@ class WatchService:
         )
         try:
             while True:
-                message = await self._take(watcher)
+                message = await self._turns.take(watcher)
                 if message is not None:
                     await send(self._response(message, previous=spec.previous))
                 elif watcher.ended is not None:
@@ -106,14 +121,6 @@ class WatchService:
                     news.clear()
         finally:
             watcher.close()
-
-    async def _take(self, watcher: Watcher) -> Message | None:
-        if not watcher.is_behind:
-            return watcher.take()
-        async with self._history:
-            message = watcher.take()
-            await asyncio.sleep(0)
-        return message
 
     def _response(self, message: Message, *, previous: bool) -> bytes:
         end = watch_pb2.WatchResponse(revision=message.revision)

@@ -353,6 +353,12 @@ class History:
 
     # -- reading
 
+    def oldest_ms(self) -> int | None:
+        """Return the cluster time of the oldest event, or None if there is no event."""
+        if self._first == self._end:
+            return None
+        return self._chunks[0].times[self._first - self._chunks[0].first]
+
     def behind(self, revision: int) -> tuple[list[Chunk], int]:
         """Return the chunks with events newer than `revision`, and the first event's offset."""
         position = self._position_behind(revision)

@@ -223,6 +223,11 @@ class State:
         """The oldest revision that can still be read."""
         return self._history.compacted_revision
 
+    @property
+    def oldest_event_ms(self) -> int | None:
+        """The cluster time of the oldest event in the history, or None if the history is empty."""
+        return self._history.oldest_ms()
+
     def read_past(self, page: PastPage, steps: int | None = PAST_READ_STEPS) -> bool:
         """Read more of a page of keys at a past revision; return whether the page is complete.
 

@@ -162,10 +162,11 @@ class Server:
         self._served = AddressMonitor((listen, *for_http), self._move)
         self._compose(loop)
         members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
+        limits = service_limits(allowed_bytes(), connections_allowed(listeners))
         services = Services(
             self._replica,
             requests=self._limits,
-            limits=service_limits(allowed_bytes(), connections_allowed(listeners)),
+            limits=replace(limits, etcd_progress_ms=config.etcd_progress_ms),
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),

@@ -91,6 +91,8 @@ class Node(Protocol):
     """Submits and reads like this node, but waits for a leader and repeats failed attempts."""
     contention: Contention
     timings: Timings
+    applied_at: float
+    """The time at which this node last applied a log entry, or at which it started."""
 
     @property
     def overloaded(self) -> Denied | None:

@@ -260,6 +260,7 @@ class Replica:
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit)
         self.retries = Retries(self, limits, validate=self._validate, wake=environment.wake)
         self.contention = Contention()
+        self.applied_at = environment.now()
         first_id = int(environment.random() * (1 << 53)) << 10
         self._throttle = Throttle(consensus, limits, self.now)
         self._batcher = Batcher(
@@ -593,7 +594,7 @@ class Replica:
         return bool(self.watches) or self.locks.is_busy
 
     def apply(self, index: int, payload: bytes) -> AppliedBatch:
-        begun = self.now()
+        self.applied_at = begun = self.now()
         flight = self._batcher.known(payload)
         entry = self._decode(payload) if flight is None else flight.entry
         machine = self.machine

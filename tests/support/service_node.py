@@ -78,6 +78,7 @@ class ScriptedNode:
         )
         self.contention = Contention()
         self.timings = Timings(self.now)
+        self.applied_at = self.now()
 
     def form(self) -> None:
         """Make the node a member of a cluster of three."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall, Send, UnaryCall, future_of
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import StatusCode, Wording, denied_error, refused_error, require
+from kvraft.api.errors import StatusCode, Wording, refused_error, require
 from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.ranges import (
@@ -19,6 +19,7 @@ from kvraft.api.etcd.ranges import (
     is_in_key_order,
     moment_of,
 )
+from kvraft.api.etcd.results import result_of
 from kvraft.api.etcd.slices import Building, ResponseAfterWrite, SlicedResponse, Workspace
 from kvraft.api.etcd.transactions import (
     TxnReader,
@@ -37,7 +38,7 @@ from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.etcd_reads import steps
 from kvraft.core.etcd_validation import etcd_refusal
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import EtcdResult, Refused, Replayed
+from kvraft.core.results import EtcdResult, Refused
 from kvraft.etcd import kv_pb2
 from kvraft.replica.outcomes import Answer, Denied
 
@@ -54,17 +55,6 @@ def _options_of(*ranges: kv_pb2.RangeRequest) -> ReadOptions:
     if not ranges or not all(each.serializable for each in ranges):
         return LINEARIZABLE
     return ReadOptions(serializable=True, min_revision=max(each.revision for each in ranges))
-
-
-def _result_of(answer: Answer | Denied) -> EtcdResult:
-    """Return a command's result, which a retry gets unchanged. Raise CallError on failure."""
-    if isinstance(answer, Denied):
-        raise denied_error(answer)
-    result = answer.result.result if isinstance(answer.result, Replayed) else answer.result
-    if isinstance(result, Refused):
-        raise refused_error(result)
-    assert isinstance(result, EtcdResult), result
-    return result
 
 
 class KeyValueService:
@@ -152,10 +142,10 @@ class KeyValueService:
         return CommandCall(Compact(request.revision), self._write_header)
 
     def _write_header(self, response: Any, answer: Answer | Denied) -> None:
-        self._fill(response.header, _result_of(answer).revision)
+        self._fill(response.header, result_of(answer, EtcdResult).revision)
 
     def _write_deleted(self, response: kv_pb2.DeleteRangeResponse, answer: Answer | Denied) -> None:
-        result = _result_of(answer)
+        result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)
         response.deleted = result.changed
 
@@ -166,7 +156,7 @@ class KeyValueService:
         response: Any,
         answer: Answer | Denied,
     ) -> LongResponse | None:
-        result = _result_of(answer)
+        result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)
         if not result.changed:
             return None
@@ -203,7 +193,7 @@ class KeyValueService:
         response: kv_pb2.TxnResponse,
         answer: Answer | Denied,
     ) -> LongResponse | None:
-        result = _result_of(answer)
+        result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)
         ran = list(steps(command, result))
         if not any(map(needs_history, ran)):

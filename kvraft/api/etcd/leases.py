@@ -1,9 +1,149 @@
-"""etcd's Lease service."""
+"""etcd's Lease service.
 
-from kvraft.api.calls import Calls
+Both APIs share one set of leases, so this service also renews, describes and revokes the leases of
+kvraft's own API. Only the list leaves some out: those that implement the TTL of a single key.
+"""
+
+from collections.abc import AsyncIterator
+from typing import Any, Final
+
+from kvraft.api.calls import Answering, Calls, CommandCall, OpenStreams, ReadCall, Send, SlicedRead
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, invalid, refused_error
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.results import R, result_of
+from kvraft.api.leases import KeepAliveStream, is_gone
+from kvraft.api.requests import LINEARIZABLE
+from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
+from kvraft.core.etcd_commands import EtcdLeaseGrant
+from kvraft.core.leases import lease_not_found
+from kvraft.core.limits import ETCD_TTL_MAX_MS
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import LeaseDescription, LeaseResult, RevokeResult
+from kvraft.etcd import lease_pb2
+from kvraft.etcd.header_pb2 import ResponseHeader
+from kvraft.replica.outcomes import Answer, Denied
+
+TTL_MIN_S: Final = 2
+"""A shorter TTL is raised to this one, as in etcd with its default election timeout."""
 
 
 class LeaseService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
         self._calls, self._headers = calls, headers
+        self.streams = OpenStreams()
+
+    def grant(
+        self, request: lease_pb2.LeaseGrantRequest
+    ) -> CommandCall[lease_pb2.LeaseGrantResponse]:
+        if request.TTL * 1000 > ETCD_TTL_MAX_MS:
+            text = f"TTL: must be at most {ETCD_TTL_MAX_MS // 1000} seconds, got {request.TTL}"
+            raise CallError(Reason.TTL_OUT_OF_RANGE, Outcome.NOT_APPLIED, text)
+        if request.ID < 0:
+            raise invalid(f"ID: must be positive, or 0 to let the store choose, got {request.ID}")
+        least_s = max(TTL_MIN_S, -(-self._calls.gateway.apply_limits.ttl_min_ms // 1000))
+        command = EtcdLeaseGrant(max(request.TTL, least_s) * 1000, request.ID or None)
+        return CommandCall(command, self._write_grant)
+
+    def revoke(
+        self, request: lease_pb2.LeaseRevokeRequest
+    ) -> CommandCall[lease_pb2.LeaseRevokeResponse]:
+        if request.ID <= 0:
+            raise refused_error(lease_not_found(request.ID))
+        return CommandCall(LeaseRevoke(request.ID), self._write_revoke)
+
+    def keep_alive(
+        self, request: lease_pb2.LeaseKeepAliveRequest
+    ) -> CommandCall[lease_pb2.LeaseKeepAliveResponse]:
+        """Renew a lease. If the lease does not exist, the response has the TTL 0."""
+        lease_id = request.ID
+
+        def write(response: lease_pb2.LeaseKeepAliveResponse, answer: Answer | Denied) -> None:
+            response.ID = lease_id
+            if isinstance(answer, Answer) and (lease_id <= 0 or is_gone(answer.result)):
+                self._headers.fill(response.header, answer.revision)
+            else:
+                lease = self._result_of(response.header, answer, LeaseResult)
+                response.TTL = _seconds(lease.ttl_ms)
+
+        return CommandCall(LeaseKeepAlive(lease_id), write)
+
+    def time_to_live(
+        self, request: lease_pb2.LeaseTimeToLiveRequest
+    ) -> ReadCall[lease_pb2.LeaseTimeToLiveResponse]:
+        """Describe a lease. If the lease does not exist, the response has the TTL -1."""
+        lease_id, with_keys = request.ID, request.keys
+
+        def write(response: lease_pb2.LeaseTimeToLiveResponse, machine: StateMachine) -> None:
+            self._headers.fill(response.header, machine.revision)
+            response.ID, response.TTL = lease_id, -1
+            if (lease := _describe(machine, lease_id, with_keys=with_keys)) is not None:
+                left_ms = lease.remaining_ms - self._calls.gateway.since_applied_ms()
+                # Some time has always passed, and etcd rounds down.
+                response.TTL = max(0, (left_ms - 1) // 1000)
+                response.grantedTTL = _seconds(lease.ttl_ms)
+                response.keys.extend(lease.keys)
+
+        return ReadCall(write)
+
+    def leases(self, _: lease_pb2.LeaseLeasesRequest) -> SlicedRead[lease_pb2.LeaseLeasesResponse]:
+        """List the granted leases in the order in which they expire."""
+        deadlines: dict[int, int] = {}
+        after = 0
+
+        def write(response: lease_pb2.LeaseLeasesResponse, machine: StateMachine) -> bool:
+            nonlocal after
+            page, more = machine.list_leases(after, self._calls.limits.lease_page)
+            for lease in page:
+                after = lease.lease_id
+                if not machine.is_implicit_lease(lease.lease_id):
+                    deadlines[lease.lease_id] = machine.cluster_time_ms + lease.remaining_ms
+            if not more:
+                self._headers.fill(response.header, machine.revision)
+                for lease_id in sorted(deadlines, key=deadlines.__getitem__):
+                    response.leases.add(ID=lease_id)
+            return not more
+
+        return SlicedRead(write, LINEARIZABLE)
+
+    def _write_grant(self, response: lease_pb2.LeaseGrantResponse, answer: Answer | Denied) -> None:
+        lease = self._result_of(response.header, answer, LeaseResult)
+        response.ID, response.TTL = lease.lease_id, _seconds(lease.ttl_ms)
+
+    def _write_revoke(
+        self, response: lease_pb2.LeaseRevokeResponse, answer: Answer | Denied
+    ) -> None:
+        self._result_of(response.header, answer, RevokeResult)
+
+    def _result_of(self, header: ResponseHeader, answer: Answer | Denied, kind: type[R]) -> R:
+        """Return a command's result and fill the response header. Raise CallError on failure."""
+        if isinstance(answer, Answer):
+            self._headers.fill(header, answer.revision)
+        return result_of(answer, kind)
+
+    LeaseGrant = Answering(grant, lease_pb2.LeaseGrantResponse)
+    LeaseRevoke = Answering(revoke, lease_pb2.LeaseRevokeResponse)
+    LeaseTimeToLive = Answering(time_to_live, lease_pb2.LeaseTimeToLiveResponse)
+    LeaseLeases = Answering(leases, lease_pb2.LeaseLeasesResponse)
+
+    async def LeaseKeepAlive(
+        self,
+        requests: AsyncIterator[lease_pb2.LeaseKeepAliveRequest],
+        context: RequestContext,
+        send: Send[Any],
+    ) -> None:
+        """Answer keepalives in order, until the client closes the stream or a keepalive fails."""
+        response_type = lease_pb2.LeaseKeepAliveResponse
+        stream = KeepAliveStream(self._calls, self.keep_alive, response_type, context, send)
+        await self.streams.run(stream, requests)
+
+
+def _seconds(ttl_ms: int) -> int:
+    """Round a TTL down, so that clients renew in time, but not to 0, which means "not found"."""
+    return max(1, ttl_ms // 1000)
+
+
+def _describe(machine: StateMachine, lease_id: int, *, with_keys: bool) -> LeaseDescription | None:
+    if with_keys or not machine.has_lease(lease_id):
+        return machine.describe_lease(lease_id)
+    return machine.list_leases(lease_id - 1, 1)[0][0]  # this avoids sorting the lease's keys

@@ -5,6 +5,7 @@ from typing import Any
 from google.protobuf.descriptor import MethodDescriptor
 
 from kvraft.api.calls import Answering, Calls
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.etcd.auth import AuthService
 from kvraft.api.etcd.cluster import ClusterService, MemberDirectory
@@ -16,6 +17,7 @@ from kvraft.api.etcd.keys import KeyValueService
 from kvraft.api.etcd.leases import LeaseService
 from kvraft.api.etcd.locks import LockService
 from kvraft.api.etcd.maintenance import MaintenanceService
+from kvraft.api.etcd.queues import Queues
 from kvraft.api.etcd.watches import WatchService
 from kvraft.api.services import Handler, Method, Services
 from kvraft.etcd import (
@@ -48,8 +50,9 @@ class EtcdServices:
 
         watches = WatchService(calls, headers)
         leases = LeaseService(calls, headers)
-        locks = LockService(calls, headers)
-        elections = ElectionService(calls, headers)
+        self._streams = (watches.streams, leases.streams)
+        queues = Queues(calls, self._call, watches.turns)
+        locks, elections = LockService(queues), ElectionService(queues, headers)
 
         cluster = ClusterService(calls, headers, node, members or MemberDirectory(), services.calls)
         maintenance = MaintenanceService(calls, headers, node, services.backups)
@@ -81,13 +84,22 @@ class EtcdServices:
         method.wording = wording_for(name, is_stream=method.streams_responses)
         method.metadata_keys = METADATA_KEYS
         method.is_etcd = True
+        if isinstance(service, WatchService):
+            method.encode = bytes
         if not method.streams_responses:
             self._services.traffic.add(method.request, f"etcd.{name}")
         return method
 
+    async def _call(self, name: str, request: Any, context: RequestContext) -> Any:
+        """Call a unary method such as "KV/Txn", and return its response as a message."""
+        method = self.methods[f"/etcdserverpb.{name}"]
+        return method.response.FromString(method.encode(await method.handler(request, context)))
+
     def stop(self, reason: CallError) -> None:
         """End the streams and the waiting calls, because the node is shutting down."""
         self._gateway.stop(reason)
+        for streams in self._streams:
+            streams.stop(reason)
 
 
 def _missing(name: str) -> Handler:

@@ -1,9 +1,278 @@
-"""etcd's Watch service."""
+"""etcd's Watch service: streams that carry many watches each."""
 
-from kvraft.api.calls import Calls
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from kvraft.api.buffers import Unanswered
+from kvraft.api.calls import Calls, OpenStreams, Send
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError
+from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
+from kvraft.api.requests import Unreadable
+from kvraft.api.watches import HistoryTurns
+from kvraft.core.commands import Reason
+from kvraft.etcd import watch_pb2
+from kvraft.replica.watches import Change, Message, Watcher
+
+NO_WATCH: Final = -1
+"""The watch ID of a refusal, and of a progress report for all watches of a stream."""
+QUEUED_REQUESTS: Final = 16
+"""A stream stops reading requests while this many are waiting to be handled."""
+EVENTS_PER_ITERATION: Final = 1_000
+"""A stream yields to the event loop after encoding this many events of one revision (3 ms)."""
+HEADER_BYTES: Final = 100
+"""Upper bound on the size of a response without its events."""
+
+
+class _Watch(NamedTuple):
+    watcher: Watcher
+    creation: Creation
+
+
+class WatchStream:
+    """Serves the watches of one stream.
+
+    One task handles the requests and sends all responses. The fragments of a revision are therefore
+    consecutive, and no watch is created or cancelled during a progress report. While the client is
+    not reading, events stay in the hub's shared buffers or in the store's history.
+    """
+
+    def __init__(self, service: "WatchService", context: RequestContext, send: Send[bytes]) -> None:
+        self._calls = calls = service.calls
+        self._gateway, self._headers, self._turns = calls.gateway, service.headers, service.turns
+        self._context = context
+        self._watches: dict[int, _Watch] = {}
+        self._next_id = 0
+        self._ready: dict[int, None] = {}
+        """IDs of the watches that may have a message to send."""
+        self._requests: asyncio.Queue[Callable[[], Awaitable[None]]]
+        self._requests = asyncio.Queue(QUEUED_REQUESTS)
+        self._owes_progress = False
+        self._failure: Exception | None = None
+        self._work = asyncio.Event()
+        self._held_bytes = 0
+        """Size of the events that wait for later fragments, which counts against the budget."""
+        self._send = Unanswered(calls.buffers, send, lambda: self._held_bytes).send
+
+    async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
+        """Serve until the call is cancelled or fails. The client may stop sending before that."""
+        reader = asyncio.create_task(self._read(requests))
+        try:
+            while self._failure is None:
+                self._work.clear()
+                for _ in range(self._requests.qsize()):
+                    await self._requests.get_nowait()()
+                ready, self._ready = self._ready, {}
+                for watch_id in ready:
+                    await self._serve(watch_id)
+                if self._owes_progress:
+                    await self._report_progress()
+                if not self._ready:
+                    await self._work.wait()
+            raise self._failure
+        finally:
+            reader.cancel()
+            for watch in self._watches.values():
+                watch.watcher.close()
+
+    def stop(self, reason: Exception) -> None:
+        """Fail the stream with `reason`."""
+        self._failure = reason
+        self._work.set()
+
+    # -- Requests
+
+    async def _read(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
+        try:
+            async for request in requests:
+                handle = self._handler_of(request)
+                del request  # a waiting stream must not keep a large message
+                if handle is not None:
+                    await self._requests.put(handle)
+                    self._work.set()
+        except Exception as error:  # noqa: BLE001 - `run` raises it
+            self.stop(error)
+
+    def _handler_of(self, request: watch_pb2.WatchRequest) -> Callable[[], Awaitable[None]] | None:
+        if isinstance(request, Unreadable):
+            raise request.error()
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                creation = creation_of(
+                    request.create_request,
+                    self._calls.requests.key_bytes,
+                    needs_leader=requires_leader(self._context),
+                )
+                if isinstance(creation, str):
+                    return partial(self._refuse, creation)
+                return partial(self._create, creation)
+            case "cancel_request":
+                return partial(self._cancel, request.cancel_request.watch_id)
+            case "progress_request":
+                return self._request_progress
+        return None  # like etcd, ignore a request of an unknown kind
+
+    async def _create(self, creation: Creation) -> None:
+        if creation.watch_id and creation.watch_id in self._watches:
+            await self._refuse("mvcc: duplicate watch ID provided on the WatchStream")
+            return
+        # Like etcd, start without a read barrier: clients write without awaiting the confirmation.
+        revision, watch_id = self._gateway.revision, creation.watch_id or self._choose_id()
+        start = creation.start or revision + 1
+        if start < self._gateway.oldest_etcd_watch:
+            # clientv3 would lose the compacted revision if one response said both things.
+            await self._respond(watch_id, revision, created=True)
+            await self._report_compacted(watch_id)
+            return
+        try:
+            watcher = await self._gateway.watch(
+                self._context,
+                creation.spec,
+                start,
+                progress_ms=self._calls.limits.etcd_progress_ms,
+                notify=partial(self._on_news, watch_id),
+            )
+        except CallError as error:
+            if error.reason is not Reason.OVERLOAD:
+                raise
+            await self._refuse(f"kvraft: {error.message}")
+            return
+        self._watches[watch_id] = _Watch(watcher, creation)
+        watcher.take()  # the hub's initial message, which `created` replaces
+        self._ready[watch_id] = None
+        await self._respond(watch_id, revision, created=True)
+
+    def _choose_id(self) -> int:
+        while self._next_id in self._watches:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    async def _refuse(self, why: str) -> None:
+        revision = self._gateway.revision
+        await self._respond(NO_WATCH, revision, created=True, canceled=True, cancel_reason=why)
+
+    async def _cancel(self, watch_id: int, why: str = "") -> None:
+        if (watch := self._watches.pop(watch_id, None)) is not None:
+            watch.watcher.close()
+            await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
+
+    async def _request_progress(self) -> None:
+        self._owes_progress = True
+
+    # -- Progress reports
+
+    async def _report_progress(self) -> None:
+        """Bring all watches to the store's revision, and report that revision.
+
+        A client resumes each watch after the reported revision, so no watch may be short of that
+        revision or beyond it. While a watch reads past events, the report is postponed.
+        """
+        revision, watches = self._gateway.revision, list(self._watches.items())
+        if not watches or any(watch.creation.start > revision for _, watch in watches):
+            self._owes_progress = False  # etcd does not answer either
+            return
+        if any(watch.watcher.is_behind for _, watch in watches):
+            return
+        for watch_id, watch in watches:
+            while (message := watch.watcher.take_through(revision)) is not None:
+                await self._send_events(watch_id, watch, message)
+            if watch.watcher.is_behind or watch.watcher.ended is not None:
+                self._on_news(watch_id)
+                return
+        self._owes_progress = False
+        await self._respond(NO_WATCH, revision)
+
+    # -- Events
+
+    def _on_news(self, watch_id: int) -> None:
+        self._ready[watch_id] = None
+        self._work.set()
+
+    async def _serve(self, watch_id: int) -> None:
+        """Send a watch's next message, if it has one."""
+        if (watch := self._watches.get(watch_id)) is None:
+            return
+        watcher, creation = watch
+        message = await self._turns.take(watcher)
+        if message is not None or watcher.is_behind:
+            self._ready[watch_id] = None
+        if message is None:
+            if watcher.ended is None:
+                return
+            if watcher.ended.reason is not Reason.COMPACTED:
+                raise self._gateway.watch_error(watcher.ended)
+            del self._watches[watch_id]
+            await self._report_compacted(watch_id)
+        elif message.changes:
+            await self._send_events(watch_id, watch, message)
+        elif creation.progress_notify and creation.start <= self._gateway.revision:
+            await self._respond(watch_id, message.revision)
+
+    async def _send_events(self, watch_id: int, watch: _Watch, message: Message) -> None:
+        """Send whole revisions in one response, or in fragments if the watch allows that."""
+        limits, previous = self._calls.limits, watch.creation.spec.previous
+        changes = deque(message.changes)
+        message.changes.clear()  # each event is freed as soon as it has been sent
+        largest = limits.largest_etcd_response()
+        room = limits.reply_bytes if watch.creation.fragment else largest
+        events = await _encode(changes, room - HEADER_BYTES, previous=previous)
+        if changes and not watch.creation.fragment:
+            why = f"kvraft: the events of revision {changes[0].revision} exceed {room} bytes"
+            await self._cancel(watch_id, f"{why}; watch with the option fragment")
+            return
+        while changes:
+            # A revision of any size must fit into the budget, or its watch would never get past it.
+            held = sum(change.size(previous=previous) for change in changes)
+            self._held_bytes = min(held, largest)
+            await self._respond(watch_id, message.revision, events, fragment=True)
+            events = await _encode(changes, room - HEADER_BYTES, previous=previous)
+        self._held_bytes = 0
+        await self._respond(watch_id, message.revision, events)
+
+    async def _report_compacted(self, watch_id: int) -> None:
+        oldest = self._gateway.oldest_etcd_watch
+        await self._respond(watch_id, 0, canceled=True, compact_revision=oldest)
+
+    async def _respond(
+        self, watch_id: int, revision: int, events: bytes = b"", **fields: Any
+    ) -> None:
+        response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
+        self._headers.fill(response.header, revision)
+        await self._send(response.SerializeToString() + events)
+
+
+async def _encode(changes: deque[Change], room: int, *, previous: bool) -> bytes:
+    """Remove and encode the first events: as many as fit into `room` bytes, but at least one."""
+    events: list[bytes] = []
+    while changes:
+        event = encoded(changes[0], previous=previous)
+        room -= len(event)
+        if room < 0 and events:
+            break
+        events.append(event)
+        changes.popleft()
+        if len(events) % EVENTS_PER_ITERATION == 0:
+            await asyncio.sleep(0)
+    return b"".join(events)
 
 
 class WatchService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._calls, self._headers = calls, headers
+        self.calls, self.headers = calls, headers
+        self.streams = OpenStreams()
+        self.turns = HistoryTurns()
+
+    async def Watch(
+        self,
+        requests: AsyncIterator[watch_pb2.WatchRequest],
+        context: RequestContext,
+        send: Send[bytes],
+    ) -> None:
+        """Create and cancel watches as the client requests, and send their events."""
+        await self.streams.run(WatchStream(self, context, send), requests)

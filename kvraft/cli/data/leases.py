@@ -43,7 +43,7 @@ def keepalive(settings: Settings, lease_id: LeaseId) -> None:
 
 
 def _print_grant(settings: Settings, lease: LeaseGrant, verb: str) -> None:
-    done = f"lease {lease.lease_id} {verb} for {lease.ttl_ms / 1_000:g} s"
+    done = f"lease {lease.lease_id} {verb} for {lease.ttl_ms / 1_000:.15g} s"
     print_done(settings, done, {"lease_id": lease.lease_id, "ttl_ms": lease.ttl_ms})
 
 
@@ -77,7 +77,7 @@ def show(settings: Settings, lease_id: LeaseId) -> None:
         keys = [bytes_json("key", key) for key in lease.keys]
         print_json({"lease_id": lease.lease_id, **times, "keys": keys})
         return
-    remaining = f"{lease.remaining_ms / 1_000:g} of {lease.ttl_ms / 1_000:g} s"
+    remaining = f"{lease.remaining_ms / 1_000:.15g} of {lease.ttl_ms / 1_000:.15g} s"
     typer.echo(f"lease {lease.lease_id}: {remaining} remain, {count_of_keys(len(lease.keys))}")
     for key in lease.keys:
         typer.echo(f"  {printable(key)}")

@@ -583,6 +583,13 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             lambda seen: seen.node.watch_lag,
         ),
         Metric(
+            "history_age_seconds",
+            GAUGE,
+            "Age of the oldest change in the history. A watch that was interrupted for longer may "
+            "be unable to resume.",
+            lambda seen: seen.node.history_age_s,
+        ),
+        Metric(
             "watches_ended_total",
             COUNTER,
             "Watches that were closed, by `reason`: CLOSED if the client closed the watch, "

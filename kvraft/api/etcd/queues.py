@@ -1,0 +1,223 @@
+"""The queues of keys behind etcd's locks and elections.
+
+Each contender writes the key NAME/LEASE, and the contender with the oldest key is first. The Go
+client's `concurrency` package follows the same recipe, so both kinds of users exclude each other.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from kvraft.api.calls import Calls
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.etcd.errors import STOPPED, EtcdError
+from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
+from kvraft.api.watches import HistoryTurns
+from kvraft.core.commands import Reason
+from kvraft.core.keyspace import prefix_end
+from kvraft.etcd import lease_pb2
+from kvraft.etcd.header_pb2 import ResponseHeader
+from kvraft.etcd.kv_pb2 import Compare, RangeRequest, TxnRequest
+from kvraft.replica.watches import Change, Kind, Watcher, WatchSpec
+
+logger = logging.getLogger("kvraft")
+
+DEFAULT_TTL_S: Final = 60
+"""TTL of the lease that a contender gets if it names none, as in etcd."""
+
+Call = Callable[[str, Any, RequestContext], Awaitable[Any]]
+"""Calls another method of the etcd API, such as "KV/Txn", with a request."""
+
+
+def recipe_error(text: str) -> EtcdError:
+    """Return an error of the Go client's recipes, to which etcd gives no status code."""
+    return EtcdError(Wording(StatusCode.UNKNOWN, text, has_details=False))
+
+
+def if_created(key: bytes, revision: int) -> TxnRequest:
+    """Return a transaction that succeeds while the key created at `revision` exists."""
+    return TxnRequest(compare=[Compare(key=key, target=Compare.CREATE, create_revision=revision)])
+
+
+def prefix_of(name: bytes) -> bytes:
+    return name + b"/"
+
+
+def oldest_key(name: bytes, *, keys_only: bool = False) -> RangeRequest:
+    """Return the request for the first key of a queue."""
+    return RangeRequest(
+        key=prefix_of(name),
+        range_end=prefix_end(prefix_of(name)),
+        sort_target=RangeRequest.CREATE,
+        sort_order=RangeRequest.ASCEND,
+        limit=1,
+        keys_only=keys_only,
+    )
+
+
+class Contender(NamedTuple):
+    """A key in a queue."""
+
+    key: bytes
+    lease_id: int
+    created: int
+    """The revision that created the key, which decides its position."""
+    header: ResponseHeader
+    """The header of this call's write. An earlier call may have created the key."""
+    is_first: bool
+    """Whether the key was first when this call wrote it."""
+
+
+class Queues:
+    """Runs the recipe through the KV and Lease services."""
+
+    def __init__(self, calls: Calls, call: Call, turns: HistoryTurns) -> None:
+        self._gateway, self._limits = calls.gateway, calls.limits
+        self._call, self._turns = call, turns
+        self._departures: set[asyncio.Task[None]] = set()
+
+    async def call(self, method: str, request: Any, context: RequestContext) -> Any:
+        """Call a method as one step of a longer call.
+
+        The step has a deadline of its own. The client's could leave a write's outcome unknown.
+        """
+        step = context._replace(received_at=self._gateway.now(), timeout=None)
+        return await self._call(method, request, step)
+
+    async def wait_until_first(
+        self, context: RequestContext, name: bytes, lease_id: int, value: bytes = b""
+    ) -> tuple[Contender, ResponseHeader | None]:
+        """Join a queue and wait. If the call is cancelled or fails, leave the queue again.
+
+        Return the contender, and the header of the state in which it was first. The header is None
+        if the contender's key was deleted before that, for example with its lease.
+        """
+        joining = asyncio.create_task(self._join(context, name, lease_id, value))
+        try:
+            contender = await asyncio.shield(joining)
+            if contender.is_first:
+                return contender, contender.header
+            return contender, await self._wait(context, name, contender)
+        except BaseException:
+            task = asyncio.create_task(self._leave(context, name, joining))
+            self._departures.add(task)  # the event loop keeps only weak references to tasks
+            task.add_done_callback(self._departures.discard)
+            raise
+
+    async def _join(
+        self, context: RequestContext, name: bytes, lease_id: int, value: bytes
+    ) -> Contender:
+        """Write the contender's key. An existing key keeps its position, but is written again, so
+        that an earlier call that is being cancelled does not delete it.
+        """
+        if not lease_id:
+            grant = lease_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_S)
+            lease_id = (await self.call("Lease/LeaseGrant", grant, context)).ID
+        key, txn = b"%b%x" % (prefix_of(name), lease_id), TxnRequest()
+        txn.success.add(request_put={"key": key, "value": value, "lease": lease_id})
+        txn.success.add(request_range=RangeRequest(key=key, keys_only=True))
+        txn.success.add(request_range=oldest_key(name, keys_only=True))
+        response = await self.call("KV/Txn", txn, context)
+        own, first = (each.response_range.kvs[0].create_revision for each in response.responses[1:])
+        return Contender(key, lease_id, own, response.header, is_first=own == first)
+
+    async def _wait(
+        self, context: RequestContext, name: bytes, contender: Contender
+    ) -> ResponseHeader | None:
+        """Watch only the contender's own key and its predecessor, so that a release wakes one."""
+        predecessor = oldest_key(name, keys_only=True)
+        predecessor.sort_order = RangeRequest.DESCEND
+        predecessor.max_create_revision = contender.created - 1
+        txn = if_created(contender.key, contender.created)
+        txn.success.add(request_range=predecessor)
+        while (response := await self.call("KV/Txn", txn, context)).succeeded:
+            header: ResponseHeader = response.header
+            if not (found := response.responses[0].response_range.kvs):
+                return header
+            specs = [
+                WatchSpec(Kind.KEY, key, no_puts=True) for key in (contender.key, found[0].key)
+            ]
+            await self.follow(context, specs, header.revision, _stop_at_first)
+        return None
+
+    async def _leave(
+        self, context: RequestContext, name: bytes, joining: "asyncio.Task[Contender]"
+    ) -> None:
+        """Delete the key of a failed call, unless another call with the same lease may need it."""
+        try:
+            key, _, created, header, _ = await joining
+        except CallError:
+            return
+        txn = TxnRequest()
+        txn.compare.add(key=key, target=Compare.MOD, mod_revision=header.revision)
+        if created == header.revision:
+            deleting = txn.success
+        else:  # once the key is first, the call that created it may have told its client so
+            is_first = Compare(target=Compare.CREATE, result=Compare.GREATER)
+            is_first.key, is_first.create_revision = prefix_of(name), created - 1
+            is_first.range_end = oldest_key(name).range_end
+            deleting = txn.success.add(request_txn={"compare": [is_first]}).request_txn.failure
+        deleting.add(request_delete_range={"key": key})
+        patient = context._replace(
+            received_at=self._gateway.now(),
+            timeout=self._limits.deadline_max_ms / 1000,
+            metadata=[each for each in context.metadata if each[0] != HAS_LEADER_KEY],
+        )
+        try:
+            await self._call("KV/Txn", txn, patient)
+        except CallError as error:
+            logger.info("a failed waiter's key stays until its lease ends: %s", error.message)
+
+    async def follow(
+        self,
+        context: RequestContext,
+        specs: list[WatchSpec],
+        after: int,
+        on_change: Callable[[Change], Awaitable[bool]],
+    ) -> None:
+        """Pass the events after a revision to `on_change`, until that returns True.
+
+        Also return if events were compacted, in which case the caller must read the keys again.
+        """
+        news, pause_ms = asyncio.Event(), self._limits.etcd_progress_ms
+        watchers: list[Watcher] = []
+        try:
+            for spec in specs:
+                own = replace(spec, needs_leader=requires_leader(context))
+                watcher = await self._gateway.watch(
+                    context, own, after + 1, progress_ms=pause_ms, notify=news.set
+                )
+                watchers.append(watcher)
+            while True:
+                for watcher in watchers:
+                    if await self._deliver(watcher, on_change):
+                        return
+                await news.wait()
+                news.clear()
+        except CallError as error:
+            if error.reason is Reason.SHUTTING_DOWN:
+                raise EtcdError(STOPPED, error.reason) from None
+            if error.reason is not Reason.COMPACTED:
+                raise
+        finally:
+            for watcher in watchers:
+                watcher.close()
+
+    async def _deliver(
+        self, watcher: Watcher, on_change: Callable[[Change], Awaitable[bool]]
+    ) -> bool:
+        """Pass a watch's pending events to `on_change`, and return whether that has seen enough."""
+        while (message := await self._turns.take(watcher)) is not None or watcher.is_behind:
+            for change in () if message is None else message.changes:
+                if await on_change(change):
+                    return True
+        if watcher.ended is not None:
+            raise self._gateway.watch_error(watcher.ended)
+        return False
+
+
+async def _stop_at_first(_change: Change) -> bool:
+    return True

@@ -1,0 +1,20 @@
+"""Turns the outcome of a command into its result, or into the error of the call."""
+
+from typing import TypeVar
+
+from kvraft.api.errors import denied_error, refused_error
+from kvraft.core.results import Refused, Replayed, Result
+from kvraft.replica.outcomes import Answer, Denied
+
+R = TypeVar("R", bound=Result)
+
+
+def result_of(answer: Answer | Denied, kind: type[R]) -> R:
+    """Return a command's result, which a retry gets unchanged. Raise CallError on failure."""
+    if isinstance(answer, Denied):
+        raise denied_error(answer)
+    result = answer.result.result if isinstance(answer.result, Replayed) else answer.result
+    if isinstance(result, Refused):
+        raise refused_error(result)
+    assert isinstance(result, kind), result
+    return result

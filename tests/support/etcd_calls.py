@@ -1,0 +1,34 @@
+"""Helpers for in-process tests of the etcd API's streams, leases and locks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from math import inf
+
+import grpc.aio
+import pytest
+
+from kvraft.api.calls import future_of
+from kvraft.core.commands import Command
+from kvraft.core.results import Refused
+from kvraft.replica.outcomes import Answer
+
+
+async def apply(etcd, command: Command) -> Answer:
+    """Apply a command at the node, without going through an API."""
+    answer = await future_of(lambda done: etcd.node.submit(command, inf, done))
+    assert isinstance(answer, Answer), answer
+    assert not isinstance(answer.result, Refused), answer
+    return answer
+
+
+async def failure(call: Awaitable) -> tuple[str, str]:
+    """Return the status code's name and the text with which a call fails."""
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await call
+    return raised.value.code().name, raised.value.details()
+
+
+async def until(holds: Callable[[], object]) -> None:
+    """Poll a condition. The test's timeout bounds the wait."""
+    while not holds():
+        await asyncio.sleep(0.002)
