@@ -5,6 +5,8 @@ its encoding to `_LAYOUTS`. Then add the class to each union that applies:
 - `Mutation`, if it can carry a request ID.
 - `Operation`, if it can be part of a transaction.
 - `BareCommand`, if it can be sent without a `Request` wrapper.
+
+The commands of etcd's API are in `etcd_commands`.
 """
 
 import re

@@ -173,12 +173,12 @@ def _conflict(parts: list[_Writes]) -> bytes | None:
     """Return a key that one operation of a branch may put and another may put or delete."""
     owners: dict[bytes, int] = {}
     for owner, (keys, _) in enumerate(parts):
-        for key in sorted(keys):
-            if owners.setdefault(key, owner) != owner:
-                return key
+        if twice := owners.keys() & keys:
+            return min(twice)
+        owners |= dict.fromkeys(keys, owner)
     put = sorted(owners)
     for owner, (own_keys, ranges) in enumerate(parts):
-        own = sorted(own_keys)
+        own = sorted(own_keys) if ranges else []
         for start, end in ranges:
             inside = _span(put, start, end)
             if len(inside) > len(_span(own, start, end)):

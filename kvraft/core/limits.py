@@ -36,9 +36,11 @@ class ApplyLimits:
     ttl_min_ms: int = 1_000
     """Minimum TTL of a lease. A lease with a shorter TTL could expire during an election."""
     ttl_max_ms: int = 24 * 3_600_000
-    """Maximum TTL of a lease. Use a key without a lease for longer ownership."""
+    """Maximum TTL of a lease, except in etcd's API. Use a key without a lease to keep it longer."""
     value_bytes: int = 1 << 20
-    """Maximum size of a value that an update (append or JSON action) may produce."""
+    """Maximum size of a value that an update (append or JSON action) may produce. A put accepts
+    larger values.
+    """
     reply_bytes: int = 3 << 19
     """Maximum total size of the values in one response. Values that do not fit are omitted and
     flagged.
@@ -115,6 +117,7 @@ class ApplyLimits:
     outcome_reply_bytes: int = 4_096
     """Maximum size of a mutation result that is stored for retries. A larger result is truncated,
     and a retry must read the omitted values itself. Must be at least `key_bytes` plus 400.
+    Results of etcd's API hold only numbers, and are never truncated.
     """
     history_revisions: int = 100_000
     """Minimum number of revisions kept in the history, unless `history_bytes` is reached first."""
