@@ -771,11 +771,11 @@ class Replica:
         refused = validate(command, self._old_request_limits)
         if refused is None:
             return None
-        if self._leading is None:
-            return self._no_quorum(f"{self.name} has not applied its log yet")
-        message = (
-            f"{refused.message}; the limit is higher from cluster version {LARGE_VALUES_SINCE}"
-        )
+        waits = "; ".join(waits_for(self.consensus, self.machine, LARGE_VALUES_SINCE))
+        if self._leading is None or not waits:  # the version is about to rise, so retry
+            return self._no_quorum(f"{self.name} is not yet at the cluster's newest version")
+        higher = f"the limit is higher from cluster version {LARGE_VALUES_SINCE}, but {waits}"
+        message = f"{refused.message}; {higher}"
         return Answer(replace(refused, message=message), self.machine.revision, self.machine.index)
 
     def _no_quorum(self, text: str) -> Denied:

@@ -43,10 +43,16 @@ def outcome_of(rig, command):
 def test_the_size_limits_rise_with_cluster_version_5(rig, command, limit):
     refused = outcome_of(rig, command).result
     assert (refused.reason, refused.limit) == (Reason.TOO_LARGE, limit)
-    assert refused.message.endswith("the limit is higher from cluster version 5")
+    assert "the limit is higher from cluster version 5, but n" in refused.message
     apply(rig.replica.machine, *knowing(5), Upgrade(5))
     rig.consensus.applied_index = rig.replica.machine.index
     assert outcome_of(rig, command).revision == 2
+
+
+def test_a_size_is_not_refused_while_the_upgrade_is_imminent(rig, monkeypatch):
+    monkeypatch.setattr("kvraft.replica.replica.waits_for", lambda *_: [])
+    (denied,) = rig.submit(Put(b"k", bytes(MIB + 1)))
+    assert (denied.reason, denied.outcome) == (Reason.NO_QUORUM, Outcome.NOT_APPLIED)
 
 
 def test_a_leader_that_is_still_applying_its_log_does_not_judge_a_size(make_rig):

@@ -1,0 +1,51 @@
+"""Values of 1.5 MiB pass through every path of kvraft's own API, on real nodes."""
+
+from itertools import islice
+from random import Random
+
+import pytest
+from command_line import kvraft
+from machines import Machines
+
+pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
+
+KEY = "k" * 2_048
+VALUES = [Random(seed).randbytes(3 << 19) for seed in range(3)]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    found = Machines(tmp_path, "n1 n2 n3")
+    yield found
+    found.end()
+
+
+def test_the_largest_values_are_replicated_watched_exported_and_restored(machines, tmp_path):
+    machines.begin()
+    for machine, value in zip(machines.values(), VALUES, strict=True):  # two nodes forward
+        with machine.client() as kv:
+            kv.put(KEY, value)
+    machines.end()
+    machines.begin()
+
+    n1 = machines["n1"]
+    with n1.client() as kv:
+        created = kv.get(KEY).create_revision
+        assert kv.get(KEY, revision=created).value == VALUES[0]
+        with kv.watch(KEY, start_revision=created + 1, previous=True) as watch:
+            changes = [(each.previous.value, each.entry.value) for each in islice(watch, 2)]
+        assert changes == [(VALUES[0], VALUES[1]), (VALUES[1], VALUES[2])]
+        kv.put("other", VALUES[0])
+        kv.snapshot(tmp_path / "backup")
+        exported = kvraft("list", "-o", "json", KVRAFT_ENDPOINTS=n1.endpoint)
+        (tmp_path / "export").write_text(exported.stdout)
+        kv.delete(KEY)
+        imported = kvraft("import", str(tmp_path / "export"), KVRAFT_ENDPOINTS=n1.endpoint)
+        assert imported.exit_code == 0, imported.output
+        assert kv.get(KEY).value == VALUES[2]
+    machines.end()
+
+    restored = machines.add("restored", "n1")
+    restored.serve("--single", "--restore", str(tmp_path / "backup"))
+    with restored.client() as kv:
+        assert [entry.value for entry in kv.list()] == [VALUES[2], VALUES[0]]
