@@ -13,20 +13,26 @@ it, stays as it is: whoever changes the layout of a section goes on reading the 
 
 Release 0.3.0 wrote `stored_log_4.txt` and `stored_state_4.txt`: a log with all commands of cluster
 version 4, and the state after it. Never write these two files again.
+
+`stored_log_5.txt` and `stored_state_5.txt` do the same for the commands of etcd's API. The log is
+the output of `random_log(700, 5)`. Never write them again once release 0.4.0 is out.
 """
 
 import os
 from base64 import b64decode
 from pathlib import Path
+from typing import get_args
 
 from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
-from kvraft.core.commands import ENTRY_VERSION
+from kvraft.core.commands import ENTRY_VERSION, decode_entry
+from kvraft.core.etcd_commands import EtcdCommand
 
 LOG = Path(__file__).parent / "stored_log.txt"
 STATE = Path(__file__).parent / "stored_state.txt"
 LOG_4, STATE_4 = LOG.with_stem("stored_log_4"), STATE.with_stem("stored_state_4")
+LOG_5, STATE_5 = LOG.with_stem("stored_log_5"), STATE.with_stem("stored_state_5")
 COMMANDS = 1_000
 
 
@@ -56,4 +62,22 @@ def test_a_state_of_version_4_is_read_and_written_unchanged():
     learners = [peer.name for peer in machine.configuration.peers if peer.is_learner]
     assert (machine.version, machine.cluster_name, learners) == (4, "shop", ["n5"])
     assert digest(machine)[:16] == LOG_4.read_text().split()[-1]
+    assert encoding(machine) == stored
+
+
+def test_a_log_of_version_5_comes_to_the_same_states():
+    lines = LOG_5.read_text().splitlines()
+    entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
+    kinds = {type(getattr(each, "mutation", each)) for entry in entries for each in entry.commands}
+    assert kinds >= set(get_args(EtcdCommand))
+    assert first_difference(lines) is None
+
+
+def test_a_state_of_version_5_is_read_and_written_unchanged():
+    stored = b64decode(STATE_5.read_text())
+    machine = loaded(stored)
+    leases, _ = machine.list_leases(0, 99)
+    assert (machine.version, machine.etcd_floor > 0) == (5, True)
+    assert max(lease.ttl_ms for lease in leases) > machine.limits.ttl_max_ms, "one is of etcd's API"
+    assert digest(machine)[:16] == LOG_5.read_text().split()[-1]
     assert encoding(machine) == stored

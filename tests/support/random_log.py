@@ -9,21 +9,27 @@ from pathlib import Path
 from random import Random
 
 from core_etcd import EtcdTraffic
-from core_states import MEMBERS, digest
+from core_states import MEMBERS, digest, knowing
 from core_traffic import PASSED_MS, SMALL_LIMITS
 
-from kvraft.core.commands import Bootstrap, Entry, decode_entry, encode_entry
+from kvraft.core.commands import Bootstrap, Entry, Upgrade, decode_entry, encode_entry
 from kvraft.core.machine import StateMachine
+from kvraft.core.versions import NEWEST_VERSION
 from kvraft_chaos.model.store import Model
 
 COMMANDS = 10_000
 
 
-def random_log(commands):
-    """Yield entries with so many commands, each as a line with the state's hash after it."""
+def random_log(commands, version=None):
+    """Yield entries with so many commands, each as a line with the state's hash after it.
+
+    With `version`, the first entry upgrades the cluster to that version.
+    """
     random, model, machine = Random(1), Model(), StateMachine()
     traffic, index = EtcdTraffic(model), 0
     batch = [Bootstrap(random.getrandbits(63), MEMBERS, SMALL_LIMITS)]
+    if version is not None:
+        batch += [*knowing(version), Upgrade(version)]
     while commands > 0:
         index += 1
         data = encode_entry(Entry(model.now_ms + random.choice(PASSED_MS), tuple(batch)))
@@ -48,7 +54,7 @@ def first_difference(lines):
 def main(path):
     lines = path.read_text().splitlines()
     if not lines:
-        lines = list(random_log(COMMANDS))
+        lines = list(random_log(COMMANDS, NEWEST_VERSION))
         path.write_text("\n".join(lines) + "\n")
     if different := first_difference(lines):
         sys.exit(f"{path}: another Python came to another state at entry {different}")
