@@ -7,8 +7,13 @@ from collections import Counter
 
 import pytest
 from core_campaign import SMALL_PIECES, EtcdCampaign
+from core_etcd import EtcdPair
 
 from kvraft.core.commands import Reason
+from kvraft.core.conditions import Operator, Target
+from kvraft.core.etcd_commands import Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
+from kvraft.core.limits import ApplyLimits
+from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.etcd import COMMANDS
 
@@ -43,6 +48,19 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
         Reason.TOO_MANY_LEASES,
         Reason.TTL_OUT_OF_RANGE,
     }
+
+
+def test_the_largest_value_is_kept_compared_and_read_from_the_history():
+    pair, value = EtcdPair(ApplyLimits()), bytes(3 << 19)
+    is_large = Compare(b"a", Target.VALUE, Operator.EQ, value, b"b")
+    keep = EtcdPut(b"a", b"", ignore_value=True, prev_kv=True)
+    pair.apply([EtcdPut(b"a", value), EtcdTxn((is_large,), (keep, EtcdRange(b"a")))])
+    pair.apply([EtcdDelete(b"a", prev_kv=True)])
+    pair.reload(1 << 16)
+    assert [result.changed for _, result, _ in pair.replies] == [1, 1, 1]
+    while pair.replies or pair.reads:
+        pair.apply([])
+        pair.continue_replies(Chance(pair.model.index, "replies"))
 
 
 @pytest.mark.slow

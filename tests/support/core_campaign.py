@@ -71,6 +71,12 @@ class EtcdCampaign(Campaign):
         self.pair = EtcdPair(limits)
         self.traffic = EtcdTraffic(self.pair.model)
 
+    def move(self):
+        """Make one random move, which may also be a restore from a backup."""
+        if self.random.random() < 0.005:
+            self.pair.restore()
+        return super().move()
+
 
 def main():
     parser = ArgumentParser(description=__doc__)

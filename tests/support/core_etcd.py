@@ -3,14 +3,15 @@
 from collections import Counter, deque
 
 from core_pair import Pair, name_of
-from core_states import knowing
+from core_states import MEMBERS, encoding, knowing, loaded
 from core_traffic import KEYS, LEASE_IDS, Traffic
 
-from kvraft.core.commands import Reason, Upgrade
+from kvraft.core.commands import Bootstrap, Reason, Upgrade
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import Compare, EtcdCommand, EtcdRange, EtcdTxn
 from kvraft.core.history import Moment
 from kvraft.core.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
+from kvraft.core.snapshot import restored
 from kvraft.core.validation import validate
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft_chaos.model.etcd import selected, writes_twice
@@ -75,6 +76,13 @@ class EtcdPair(Pair):
                 self.replies.append((bare(command), result, steps))
         return results
 
+    def restore(self):
+        """Continue as a new cluster, from a backup."""
+        self.machine = restored(loaded(encoding(self.machine)))
+        self.model.restore()
+        self.replies, self.reads = deque(), []
+        self.apply([Bootstrap(self.model.next_place * 1_001, MEMBERS, self.model.limits)])
+
     def check(self, chosen=0):
         super().check(chosen)
         machine, model = self.machine, self.model
@@ -83,6 +91,11 @@ class EtcdPair(Pair):
         assert machine.etcd_floor == model.floor
         self.begin_read(commands.range())
         self.evaluate(read_only(commands.any_txn()))
+        self.continue_replies(chance)
+
+    def continue_replies(self, chance):
+        """Check some of the pending replies, and take one step in each range read."""
+        machine = self.machine
         while self.replies and chance.happens(0.7):
             self.reads += check_reply(*self.replies.popleft(), machine, fail)
         self.reads = [read for read in self.reads if not read.step(machine, chance.below(5))]

@@ -13,6 +13,7 @@ from kvraft.core import etcd_commands as etcd
 from kvraft.core.commands import Reason
 from kvraft.core.conditions import Condition
 from kvraft.core.history import Cause
+from kvraft.core.limits import REVISION_LEAP
 from kvraft.core.results import (
     LimitsResult,
     MarkerResult,
@@ -26,7 +27,7 @@ from kvraft.core.results import (
 )
 from kvraft.core.versions import HELD
 from kvraft_chaos.model.etcd import Etcd
-from kvraft_chaos.model.identities import Outcome, refused
+from kvraft_chaos.model.identities import Identities, Outcome, refused
 from kvraft_chaos.model.replies import trimmed
 from kvraft_chaos.model.values import Documents, Refusal
 
@@ -52,6 +53,19 @@ class Model(Etcd):
         self.version = self.next_version
         self.forget_history()
         return results
+
+    def restore(self) -> None:
+        """Become the initial state of a new cluster that is restored from a backup of this one."""
+        self.cluster_id, self.cluster_name, self.members = 0, "", {}
+        self.revision += REVISION_LEAP
+        self.next_lease_id += REVISION_LEAP
+        self.next_place += REVISION_LEAP
+        self.next_token += REVISION_LEAP
+        self.places, self.grantable = [], set()
+        known = self.identities
+        self.identities = Identities(known.next_session_id + REVISION_LEAP, keys=known.keys)
+        self.forgotten, self.history_bytes = len(self.history), 0
+        self.compacted, self.floor = self.revision, -1
 
     def answer(self, command: c.Command) -> Result:
         """Execute a command, or return its stored result if it is a duplicate."""
