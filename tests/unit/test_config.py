@@ -26,6 +26,19 @@ def test_defaults():
     assert config.state_mib << 20 == RequestLimits().state_bytes
 
 
+@pytest.mark.parametrize(
+    ("options", "port"),
+    [
+        ("", 0),
+        ("--http-listen 127.0.0.1:4381 --advertise proxy:443", 443),
+        ("--http-listen 0.0.0.0:4381 --grpc-server grpcio", 4381),
+        ("--http-listen 127.0.0.2:4381 --grpc-server grpcio", 0),
+    ],
+)
+def test_the_announced_http_port_is_on_the_advertised_host(options, port):
+    assert load([*GOOD, *options.split()], {}).frontends == (False, port)
+
+
 @pytest.mark.parametrize("setting", SETTINGS.values(), ids=SETTINGS)
 def test_every_setting_is_validated_in_the_environment_and_in_the_file(setting, tmp_path):
     """A row of the table that nothing reads would accept any value."""

@@ -269,7 +269,7 @@ def test_what_a_proxy_answers_does_not_tell_what_was_saved(console, kv, answer, 
 def test_a_value_that_is_too_large_is_refused_by_name(console, kv):
     kv.put("large/one", "1")
     console.open("keys?prefix=large/&key=large/one")
-    for size in (1_200_000, 1_700_000):
+    for size in (1_700_000, 3_300_000):
         console.click("Edit")
         console.page.tell(
             f"document.activeElement.value = 'x'.repeat({size});"

@@ -12,6 +12,7 @@ from kvraft.etcd import auth_pb2
 NOT_ENABLED: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "authentication is not enabled")
 NO_USER: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "user name not found")
 NO_ROLE: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "role name not found")
+NO_PERMISSION: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "permission not given")
 FIRST_REVISION: Final = 1
 """The revision of etcd's users and roles before their first change."""
 
@@ -40,6 +41,11 @@ class AuthService:
         """Fail with the error after which etcd's clients continue without a login."""
         raise EtcdError(NOT_ENABLED)
 
+    async def RoleGrantPermission(
+        self, request: auth_pb2.AuthRoleGrantPermissionRequest, _context: RequestContext
+    ) -> NoReturn:
+        raise EtcdError(NO_ROLE if request.HasField("perm") else NO_PERMISSION)
+
     async def _not_offered(self, _request: object, _context: RequestContext) -> NoReturn:
         raise unimplemented(
             "users, roles and authentication are not offered yet; restrict access with client "
@@ -54,4 +60,4 @@ class AuthService:
 
     AuthEnable = UserAdd = RoleAdd = _not_offered
     UserGet = UserDelete = UserChangePassword = UserGrantRole = UserRevokeRole = _no_user
-    RoleGet = RoleDelete = RoleGrantPermission = RoleRevokePermission = _no_role
+    RoleGet = RoleDelete = RoleRevokePermission = _no_role

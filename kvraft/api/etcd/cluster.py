@@ -111,8 +111,7 @@ class ClusterService:
 
     async def _change(
         self, context: RequestContext, change: Callable[[Configure], Configure | Refused]
-    ) -> Configure:
-        """Change the membership, and return a configuration that includes the change."""
+    ) -> None:
         await self._configuration(context)  # waits for a leader
         try:
             await reconfigure(self._once, change, context)
@@ -123,10 +122,6 @@ class ClusterService:
                 text = f"kvraft: {error.message} (see `kvraft member --help`)"
                 raise EtcdError(Wording(_FAILED, text, has_details=False)) from None
             raise
-        try:
-            return await self._configuration(context._replace(metadata=()))
-        except CallError as error:  # the read's error would claim that nothing has changed
-            raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, error.fact) from None
 
     async def MemberList(
         self, request: cluster_pb2.MemberListRequest, context: RequestContext
@@ -150,7 +145,11 @@ class ClusterService:
                 "; start the node with --join first, or use `kvraft member add NAME=ADDRESS`"
             )
         addresses = peer_addresses({name: address}, self._node.endpoints())
-        changed = await self._change(context, lambda now: with_learners(now, addresses))
+        await self._change(context, lambda now: with_learners(now, addresses))
+        try:  # the leader has chosen the log index from which the member's ID is derived
+            changed = await self._configuration(context._replace(metadata=()))
+        except CallError as error:  # the read's error would claim that nothing has changed
+            raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, error.fact) from None
         response = self._listing(cluster_pb2.MemberAddResponse(), changed, context)
         for member in response.members:
             if member.name == name:
@@ -160,11 +159,17 @@ class ClusterService:
     async def MemberRemove(
         self, request: cluster_pb2.MemberRemoveRequest, context: RequestContext
     ) -> Any:
-        def change(present: Configure) -> Configure | Refused:
-            return without(present, self._find(present, request.ID).name, allow_single=False)
+        """Remove a member. The response needs no read, because this node may be that member."""
+        derived: list[Configure] = []
 
-        changed = await self._change(context, change)
-        return self._listing(cluster_pb2.MemberRemoveResponse(), changed, context)
+        def change(present: Configure) -> Configure | Refused:
+            wanted = without(present, self._find(present, request.ID).name, allow_single=False)
+            if isinstance(wanted, Configure):
+                derived.append(wanted)
+            return wanted
+
+        await self._change(context, change)
+        return self._listing(cluster_pb2.MemberRemoveResponse(), derived[-1], context)
 
     async def MemberUpdate(
         self, request: cluster_pb2.MemberUpdateRequest, context: RequestContext

@@ -45,6 +45,6 @@ class Headers:
         """
         node = self._node
         found, member = self.member_id(node.name), node.machine.members.get(node.name)
-        if member is not None and member.disk_id == node.status().disk_id:
+        if member is not None and node.status().disk_id in (member.disk_id, 0):  # 0: in memory
             self._member_id = found
         return found

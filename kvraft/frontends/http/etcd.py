@@ -23,6 +23,7 @@ from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     JSON_TYPE,
+    LARGE_BYTES,
     SAFE,
     ProblemError,
     Query,
@@ -286,6 +287,9 @@ class JsonGateway:
         self, request: Request, method: Method, requests: Requests
     ) -> Response | None:
         """Send each response as one line, in its own chunk: some clients parse chunk by chunk."""
+        # A stream keeps its body, as bytes and as text, for as long as it is open.
+        kept = 2 * len(request.body) if len(request.body) > LARGE_BYTES else 0
+        request.connection.hold(kept)
 
         async def send(response: Any) -> None:
             blocks = await self._json(request, method, method.encode(response))
@@ -293,7 +297,7 @@ class JsonGateway:
             blocks.clear()
             if not request.is_begun:
                 request.begin(200, [*self._headers(), ("X-Accel-Buffering", "no")])
-            request.connection.hold(0)
+            request.connection.hold(kept)
             await request.write(line)
 
         is_empty = not requests.left

@@ -3,6 +3,7 @@
 import base64
 import bz2
 import gzip
+import hashlib
 import json
 import lzma
 import os
@@ -11,6 +12,7 @@ import pytest
 from core_states import encoding, full
 
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.formats.etcd_snapshot import padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 
@@ -50,6 +52,25 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
     machine.version, machine.cluster_name = NEWEST_VERSION, "shop"
     backup.write_bytes(file_of(encoding(machine)))
     assert "of cluster 0000000000000007 (shop)" in kvraft("snapshot", "check", str(backup)).stdout
+
+
+def test_a_backup_that_etcdctl_has_saved_is_intact_unless_it_is_cut_off(kvraft, backup):
+    data = backup.read_bytes() + padding(backup.stat().st_size)
+    data += hashlib.sha256(data).digest()
+    backup.write_bytes(data)
+    assert "is intact: 3 keys" in kvraft("snapshot", "check", str(backup)).stdout
+
+    backup.write_bytes(data[:20] + data[21:])
+    assert kvraft("snapshot", "check", str(backup)).exit_code == 1
+
+
+def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(kvraft, backup):
+    backup.write_bytes(bytes.fromhex("0000000000000000 0400 0000 00000000 edda0ced") + bytes(500))
+    refused = kvraft("snapshot", "check", str(backup))
+
+    assert refused.exit_code == 1
+    assert "is a snapshot of etcd" in refused.stderr
+    assert "`kvraft import`" in refused.stderr
 
 
 def test_a_backup_of_a_newer_kvraft_is_not_called_damaged(kvraft, backup):

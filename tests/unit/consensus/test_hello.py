@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus.interface import Committed, Hello, ProtocolError, TermStart
+from kvraft.consensus.interface import Committed, Frontends, Hello, ProtocolError, TermStart
 from kvraft.consensus.transport import framing as codec
 from kvraft.consensus.transport.framing import (
     HelloReader,
@@ -60,6 +60,7 @@ hellos = st.builds(
     next_disk_id=u64,
     is_configured=st.just(True),
     is_learner=st.booleans(),
+    frontends=st.none() | st.builds(Frontends, st.booleans(), u16),
     address=st.text("abc.:1", max_size=255),
     meant_for=st.text("abc-", max_size=64),
     cluster_name=st.text("abc-", max_size=63),

@@ -59,7 +59,8 @@ def test_requests_are_read_in_every_spelling(text, fields):
         '{"keys_only": "true"}',
         '{"keys_only": 1}',
         '{"range_end": "", "rangeEnd": ""}',
-        pytest.param("[" * 200_000, id="deep"),
+        pytest.param("[" * 90_000, id="deep"),
+        pytest.param('{"colour": [' + "1," * 100_000 + "1]}", id="wide"),
     ],
 )
 def test_malformed_requests_are_refused(text):

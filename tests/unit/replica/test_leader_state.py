@@ -41,3 +41,11 @@ def test_members_are_not_changed_before_the_first_entry_of_the_term(follower):
     (denied,) = follower.submit(replace(present, generation=present.generation + 1, peers=peers))
 
     assert denied.reason is Reason.OVERLOAD
+
+
+def test_the_leader_term_ignores_a_term_without_a_leader(rig):
+    rig.replica.on_following("n2", 5, "n2 leads")
+    rig.replica.on_following(None, 6, "heard no leader")
+    assert rig.replica.leader_term == 5
+    rig.replica.on_leading(7)
+    assert rig.replica.leader_term == 7
