@@ -262,8 +262,8 @@ SETTINGS = {each.name: each for each in (
             "Implementation of the gRPC server. grpcio is slower, and serves no HTTP on --listen.",
             default=GrpcServerKind.NGHTTP2.value),
     Setting("http_listen", LISTENER,
-            "Address of the HTTP listener for the API, the web console, metrics and health "
-            "probes.", fallback="off"),
+            "Address of the HTTP listener for the API, etcd's JSON gateway, the web console, "
+            "metrics and health probes.", fallback="off"),
     Setting("metrics_listen", LISTENER,
             "Address of a listener that serves only metrics and health probes, without TLS.",
             fallback="off"),
@@ -295,7 +295,7 @@ SETTINGS = {each.name: each for each in (
             fallback="false, with a warning"),
     Setting("restore", FILE,
             "Bootstrap a new cluster from this backup. All nodes need the same file and an empty "
-            "data directory."),
+            "data directory. A file that etcdctl has saved from kvraft is a backup too."),
     Setting("client_tls_ca", FILE,
             "PEM file with the CA that verifies client certificates. Enables TLS for clients. Not "
             "needed with --client-tls-auth none."),
