@@ -290,6 +290,11 @@ def _told(request: _Request) -> list[StateHash]:
 SLICE_BYTES = 16 << 10
 """Snapshot bytes decoded per event loop iteration while loading. This takes 1 to 2 ms."""
 
+READ_BYTES = 256 << 10
+"""Snapshot bytes read at once. The file's blocks of 64 KiB are always read and verified whole, so
+reading only one slice would verify each block four times.
+"""
+
 ROOM_BYTES = 1 << 20
 """While loading a snapshot, a node checks its memory usage each time it has read this many bytes.
 With small keys, the decoded data takes five times as much memory as it does on disk.
@@ -304,6 +309,7 @@ class StateLoading:
         self._make_room = make_room
         self._loader = StateLoader()
         self._offset = 0
+        self._unfed = memoryview(b"")
         self._machine: StateMachine | None = None
 
     def step(self) -> bool:
@@ -311,7 +317,8 @@ class StateLoading:
         if self._machine is None:
             if self._offset % ROOM_BYTES == 0:
                 self._make_room()
-            data = self._source.read(self._offset, SLICE_BYTES)
+            unfed = self._unfed or memoryview(self._source.read(self._offset, READ_BYTES))
+            data, self._unfed = bytes(unfed[:SLICE_BYTES]), unfed[SLICE_BYTES:]
             if data:
                 self._loader.feed(data)
                 self._offset += len(data)
