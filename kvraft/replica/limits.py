@@ -128,7 +128,11 @@ class ReplicaLimits:
     upgrade_pause_ms: int = 1_000
     """Interval at which the leader checks whether all members support a newer version."""
     hash_wait_ms: int = 10_000
-    """Maximum time that `kvraft hash` waits for the hashes of the other nodes."""
+    """Time that `kvraft hash` waits for the hashes of the other nodes, if the store is small."""
+    hash_bytes_per_s: int = 16 << 20
+    """The lowest speed at which a node is assumed to hash its keys and values. The wait for the
+    hashes of a large store is extended accordingly.
+    """
     hash_requests: int = 64
     """Maximum number of concurrent `kvraft hash` requests on a node."""
     hash_views: int = 3
@@ -201,6 +205,15 @@ QUEUE_SHARE = 32
 """The command queue and the watch buffers are each limited to 1/32 of the memory limit."""
 QUEUE_LEAST_BYTES = 4 << 20
 """Lower bound for the queue's size limit, so that two requests of the maximum size fit."""
+
+KEY_BYTES = 280
+"""Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
+
+
+def log_memory_bytes(limits: ReplicaLimits, state_bytes: int) -> int:
+    """Estimate the log that follows the newest snapshot, which a node loads at startup."""
+    log = max(limits.snapshot_log_bytes, state_bytes // 2)
+    return log + log // 2  # the log keeps growing by about half while a snapshot is written
 
 
 def log_tail_bytes(allowed: int) -> int:

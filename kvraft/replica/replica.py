@@ -369,7 +369,8 @@ class Replica:
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
         nonce = int(self._environment.random() * (1 << 53)) + 1
-        limit = self.now() + self._limits.hash_wait_ms / 1000
+        hashing_s = self.machine.state_bytes / self._limits.hash_bytes_per_s
+        limit = self.now() + self._limits.hash_wait_ms / 1000 + hashing_s
         if self._hashes.gather(nonce, min(deadline, limit), done):
             self.submit(
                 HashMarker(nonce), deadline, lambda told: self._hashes.on_marked(nonce, told)

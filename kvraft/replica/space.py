@@ -12,7 +12,7 @@ from kvraft.core.history import EVENT_BYTES
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem
-from kvraft.replica.limits import ReplicaLimits, log_tail_bytes
+from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import Denied, denied_by
 from kvraft.replica.traits import takes_space
 
@@ -124,8 +124,6 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 
 PROCESS_BYTES = 64 << 20
 """Memory used by a node with an empty store and a few clients (measured without any: 58 MiB)."""
-KEY_BYTES = 280
-"""Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 EVENT_MEMORY_BYTES = 255
 """Memory used by one event in the store's history, in addition to the key's old value. Note that
 the history's size limit counts differently: it includes both the old and the new value.
@@ -206,12 +204,10 @@ class MemoryMonitor:
         If `history` is given, it replaces the configured size limit of the revision history.
         """
         amounts = machine.amounts()
-        log = max(self._limits.snapshot_log_bytes, amounts.state_bytes // 2)
         return (
             PROCESS_BYTES
             + allowed // SPARE_SHARE
-            + log
-            + log // 2  # the log keeps growing by about this much while a snapshot is written
+            + log_memory_bytes(self._limits, amounts.state_bytes)
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + contents_bytes(amounts)
             + history_bytes(amounts, history or machine.limits.history_bytes)

@@ -16,6 +16,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_records, print_table
 from kvraft.formats.printable import printable
 from kvraft.problems import Code
+from kvraft.replica.limits import ReplicaLimits
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 
@@ -28,13 +29,13 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 
     Warns about endpoints of another cluster. With --data-dir, prints the hash that a stopped node
     would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a node did
-    not respond.
+    not respond. The default time limit grows with the size of the store.
     """
     if data_dir is not None:
         result = _stored_hash(data_dir)
     else:
         with settings.client() as kv:
-            result = kv.state_hash()
+            result = kv.state_hash(timeout=settings.timeout or _hash_timeout_s(kv.status()))
     columns = ("node", "index", "revision", "digest")
     rows = [(each.node, each.index, each.revision, each.digest) for each in result.hashes]
     if settings.as_json:
@@ -57,6 +58,13 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
         )
     if result.missing:
         raise typer.Exit(3)
+
+
+def _hash_timeout_s(nodes: Sequence[NodeStatus]) -> float:
+    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+
+    hashing_s = max(node.state_bytes for node in nodes) // ReplicaLimits().hash_bytes_per_s
+    return DEFAULT_TIMEOUT_S + 2 * hashing_s  # each attempt gets half of the time
 
 
 def _stored_hash(data_dir: Path) -> StateHash:

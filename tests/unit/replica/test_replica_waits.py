@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.consensus.interface import Failure, NotHandedOver
-from kvraft.core.commands import HashMarker, Outcome, Reason
+from kvraft.core.commands import HashMarker, Outcome, Put, Reason
 from kvraft.core.frozen import FrozenState
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
@@ -168,6 +168,21 @@ def test_a_marker_refused_after_the_deadline_is_answered_once(rig):
     assert [(one.reason, one.outcome) for one in outcomes] == [(Reason.DEADLINE, Outcome.UNKNOWN)]
 
     rig.consensus.fail(Failure.LEADERSHIP_LOST)
+    assert len(outcomes) == 1
+
+
+def test_the_wait_for_hashes_grows_with_the_store(make_rig):
+    rig = make_rig(limits=ReplicaLimits(hash_bytes_per_s=1))
+    rig.bootstrap()
+    rig.lead()
+    rig.replica.submit(Put(b"k", bytes(19)), rig.deadline, lambda _: None)
+    rig.tick()
+    rig.consensus.commit()
+    outcomes = hash_outcomes(rig, seconds=60.0)
+
+    rig.tick(seconds=29.0)
+    assert outcomes == []
+    rig.tick(seconds=2.0)
     assert len(outcomes) == 1
 
 
