@@ -1,4 +1,4 @@
-"""`kvraft import`: load keys that were exported from Consul, etcd or kvraft."""
+"""`kvraft import`: load keys from a running etcd, or from an export of Consul, etcd or kvraft."""
 
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -10,10 +10,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kvraft.cli.data.exports import Export, ExportError, read
-from kvraft.cli.ui.arguments import Fences, fences_in, path_of
+from kvraft.cli.data.from_etcd import options as etcd
+from kvraft.cli.data.versions import is_below_version
+from kvraft.cli.ui.arguments import Fences, bytes_of, fences_in, path_of
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, printing_result, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, progress_bar
+from kvraft.core.limits import RequestLimits
+from kvraft.core.versions import LARGE_VALUES_SINCE
 from kvraft.formats.printable import printable
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import KvraftError, OutcomeUnknown
@@ -33,7 +37,7 @@ SHOWN = 5
 """Maximum number of keys that a message lists. `-o json` lists all keys."""
 
 File = Annotated[
-    str, typer.Argument(help="The exported JSON file, or - for stdin.", metavar="FILE")
+    str | None, typer.Argument(help="The exported JSON file, or - for stdin.", metavar="FILE")
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report which keys would be loaded.")]
 Overwrite = Annotated[
@@ -50,30 +54,86 @@ AllowEmpty = Annotated[
 app = Commands()
 
 
-@app.client_command("import", "kvraft import keys.json --dry-run")
+@app.client_command("import", "kvraft import --from-etcd 10.0.0.1:2379 --prefix app/ --dry-run")
 def import_keys(
     settings: Settings,
-    file: File,
+    file: File = None,
     *,
     dry_run: DryRun = False,
     overwrite: Overwrite = False,
     skip_existing: SkipExisting = False,
     allow_empty: AllowEmpty = False,
     fence: Fences = [],  # noqa: B006 - typer needs a list as the default
+    from_etcd: etcd.FromEtcd = None,
+    prefix: etcd.Prefix = None,
+    keep_extra: etcd.KeepExtra = False,
+    delete_extra: etcd.DeleteExtra = False,
+    etcd_ca: etcd.Ca = None,
+    etcd_cert: etcd.Cert = None,
+    etcd_key: etcd.Key = None,
+    etcd_user: etcd.User = None,
+    etcd_password_file: etcd.PasswordFile = None,
 ) -> None:
-    """Load keys that were exported from Consul, etcd or kvraft.
+    """Load keys from a running etcd, or from an exported file.
 
     FILE is the output of `consul kv export`, `etcdctl get --prefix P -w json` or `kvraft list -o
     json`. By default, if any key already exists with a different value, nothing is loaded and the
     exit status is 2. After an interruption, run the command again to load the rest.
+
+    --from-etcd reads one revision of etcd, checks kvraft's limits, copies the keys and their
+    leases, and verifies every key. It also exits with status 2 if kvraft has keys that etcd lacks,
+    other than under kvraft/. Each call may take 30 seconds, unless --timeout is given.
+
+    Stop the programs that write to etcd first: later writes are reported, but not copied. Restart
+    all programs when they move to kvraft, because revisions are not copied. Leases keep their IDs,
+    and their TTLs start again when the command ends. Users and roles are not copied.
     """
     if overwrite and skip_existing:
         raise typer.BadParameter("give --overwrite or --skip-existing, not both")
+    if keep_extra and delete_extra:
+        raise typer.BadParameter("give --keep-extra or --delete-extra, not both")
+    access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
+    if file is not None and from_etcd is None:
+        if keep_extra or delete_extra or any(each is not None for each in (prefix, *access)):
+            raise typer.BadParameter(
+                "--prefix, --keep-extra, --delete-extra and the --etcd options need --from-etcd"
+            )
+        _import_file(
+            settings,
+            file,
+            dry_run=dry_run,
+            overwrite=overwrite,
+            skip_existing=skip_existing,
+            allow_empty=allow_empty,
+            fence=fence,
+        )
+    elif file is None and from_etcd is not None:
+        from kvraft.cli.data.from_etcd.command import import_from_etcd  # noqa: PLC0415 - etcd's API
+
+        choices = etcd.Choices(
+            bytes_of(prefix or ""), overwrite, skip_existing, keep_extra, delete_extra, dry_run
+        )
+        import_from_etcd(settings, etcd.EtcdOptions(from_etcd, *access), choices, fence)
+    else:
+        raise typer.BadParameter("give either FILE or --from-etcd URL")
+
+
+def _import_file(
+    settings: Settings,
+    file: str,
+    *,
+    dry_run: bool,
+    overwrite: bool,
+    skip_existing: bool,
+    allow_empty: bool,
+    fence: list[str],
+) -> None:
     export = _read(file)
     valueless = set() if allow_empty else export.valueless
     if len(valueless) > 1:
         raise typer.BadParameter(_no_values(file, valueless))
     with settings.client() as kv:
+        _check_old_limit(kv, file, export)
         importer = Importer(
             kv, export.values, overwrite=overwrite, skips=skip_existing, fence=fences_in(fence)
         )
@@ -182,6 +242,17 @@ def _read(file: str) -> Export:
         return read(STDIN if file == "-" else path_of(file))
     except ExportError as error:
         raise typer.BadParameter(f"{file}: {error}") from error
+
+
+def _check_old_limit(kv: "Client", file: str, export: Export) -> None:
+    """Refuse a file whose values fit only once the cluster has been upgraded."""
+    most = RequestLimits().of_old_versions().value_bytes
+    large = next((key for key, value in export.values.items() if len(value) > most), None)
+    if large is not None and is_below_version(kv, LARGE_VALUES_SINCE):
+        raise typer.BadParameter(
+            f"{file}: the value of {printable(large)} is too large: the limit is {most} bytes "
+            f"below cluster version {LARGE_VALUES_SINCE}; see `kvraft upgrade`"
+        )
 
 
 def _no_values(file: str, keys: Collection[bytes]) -> str:

@@ -1,0 +1,100 @@
+"""Turns options and environment variables into the addresses and credentials of both stores."""
+
+import os
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from getpass import getpass
+
+import grpc
+import typer
+
+from kvraft.cli.data.from_etcd.options import EtcdOptions
+from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.options import Settings, endpoints_of
+from kvraft_client.config import SEPARATOR, configure
+from kvraft_client.errors import InvalidRequest
+
+SAFE_WAYS = "--etcd-password-file or $ETCDCTL_PASSWORD"
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    user: str
+    password: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """How to reach a store that serves etcd's API."""
+
+    name: str
+    """The store's name in messages."""
+    endpoints: Sequence[str]
+    credentials: grpc.ChannelCredentials | None = None
+    login: Login | None = None
+    metadata: Sequence[tuple[str, str]] = ()
+
+
+def kvraft_access(settings: Settings) -> Access:
+    given = settings.access
+    config = configure(
+        endpoints_of(settings.endpoints),
+        ca=given["ca"],
+        cert=given["cert"],
+        key=given["key"],
+        cluster=given["cluster"],
+    )
+    metadata = [("kvraft-cluster", config.cluster)] if config.cluster else []
+    return Access("kvraft", config.endpoints, config.credentials, metadata=metadata)
+
+
+def etcd_access(options: EtcdOptions) -> Access:
+    """Read the options as etcdctl does: a URL's scheme decides whether TLS is used."""
+    if "@" in options.endpoints:
+        raise typer.BadParameter(
+            f"--from-etcd takes no credentials: use --etcd-user, and {SAFE_WAYS}"
+        )
+    urls = [each.rpartition("://") for each in SEPARATOR.split(options.endpoints) if each]
+    schemes = {scheme for scheme, _, _ in urls if scheme}
+    if schemes not in (set(), {"http"}, {"https"}):
+        raise typer.BadParameter("--from-etcd: use either http:// or https:// in all URLs")
+    ca, cert, key = options.ca, options.cert, options.key
+    if "http" not in schemes:
+        ca, cert, key = _given(ca, "CACERT"), _given(cert, "CERT"), _given(key, "KEY")
+    elif (ca, cert, key) != (None, None, None):
+        raise typer.BadParameter("--from-etcd: the TLS options need https:// instead of http://")
+    try:
+        addresses = [address.removesuffix("/") for _, _, address in urls]
+        config = configure(addresses, ca=ca, cert=cert, key=key)
+    except InvalidRequest as error:
+        raise typer.BadParameter(f"cannot connect to etcd: {error}") from error
+    credentials = config.credentials
+    if credentials is None and "https" in schemes:
+        credentials = grpc.ssl_channel_credentials()
+    return Access("etcd", config.endpoints, credentials, _login(options))
+
+
+def _given(option: str | None, variable: str) -> str | None:
+    return (os.environ.get(f"ETCDCTL_{variable}") or None) if option is None else option
+
+
+def _login(options: EtcdOptions) -> Login | None:
+    if ":" in (options.user or ""):
+        raise typer.BadParameter(
+            "--etcd-user takes only a name, because other users of this machine can read command "
+            f"lines: give the password by {SAFE_WAYS}"
+        )
+    user, _, password = (_given(options.user, "USER") or "").partition(":")
+    if not user:
+        if options.password_file is not None:
+            raise typer.BadParameter("--etcd-password-file needs --etcd-user")
+        return None
+    if options.password_file is not None:
+        content = path_of(options.password_file).read_text(encoding="utf-8", errors="replace")
+        return Login(user, content.rstrip("\r\n"))
+    if password := password or os.environ.get("ETCDCTL_PASSWORD", ""):
+        return Login(user, password)
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise typer.BadParameter(f"the etcd user {user} needs a password: use {SAFE_WAYS}")
+    return Login(user, getpass(f"Password of the etcd user {user}: "))

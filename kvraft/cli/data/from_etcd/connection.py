@@ -1,0 +1,190 @@
+"""A small client for etcd's API, which serves for both stores of an import.
+
+Every call of an import may be repeated, so the client retries all calls at all endpoints.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Self, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from kvraft.cli.data.from_etcd.access import Access
+from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2
+from kvraft_client.config import DEFAULT_TIMEOUT_S
+from kvraft_client.replies import failure_from
+
+CALL_S = 30.0
+"""Default time limit of a call, including retries. It leaves time for a restart of the store."""
+ATTEMPTS = 3
+"""An attempt gets this fraction (1/3) of the time limit, so that a hung node does not use it up."""
+RETRY_S = 0.05
+MESSAGE_BYTES = 32 << 20
+CHANNEL_OPTIONS = (
+    ("grpc.max_receive_message_length", MESSAGE_BYTES),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.enable_http_proxy", 0),
+)
+
+# etcd's API identifies errors by their text.
+COMPACTED = "etcdserver: mvcc: required revision has been compacted"
+LEASE_EXISTS = "etcdserver: lease already exists"
+NO_SPACE = "etcdserver: mvcc: database space exceeded"
+NO_USER = "etcdserver: user name is empty"
+PERMISSION_DENIED = "etcdserver: permission denied"
+_NO_AUTHENTICATION = "etcdserver: authentication is not enabled"
+_OLD_TOKEN = (
+    "etcdserver: invalid auth token",
+    "etcdserver: revision of auth store is old",
+    NO_USER,
+)
+_PASSING_TEXTS = ("etcdserver: too many requests", "etcdserver: rpc not supported for learner")
+_PASSING_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL")
+_ADVICE = {
+    ("etcd", NO_USER): "; log in with --etcd-user",
+    ("etcd", PERMISSION_DENIED): "; log in as a user who may read all keys, or give a --prefix",
+    ("kvraft", NO_SPACE): "; `kvraft status` names the limit that was reached",
+    ("kvraft", PERMISSION_DENIED): "; check --fence, and the store's guards and invariants",
+}
+
+_Metadata = Sequence[tuple[str, str]]
+_Response = TypeVar("_Response", bound=Message)
+
+
+class ImportFailed(Exception):  # noqa: N818 - named like the client's errors
+    """The import cannot continue. The message is a single line."""
+
+
+class Unanswered(ImportFailed):
+    """No endpoint answered in time. A write may have been applied."""
+
+
+class Rejected(ImportFailed):
+    """A store has rejected a call."""
+
+    def __init__(self, store: str, code: str, text: str) -> None:
+        super().__init__(f"{store} rejected a request: {text}{_ADVICE.get((store, text), '')}")
+        self.code, self.text = code, text
+
+
+class Connection:
+    """The connections to one store, for use by one thread."""
+
+    def __init__(self, access: Access, timeout_s: float | None) -> None:
+        self._access, self._timeout_s = access, timeout_s
+        self._channels = [
+            grpc.insecure_channel(endpoint, CHANNEL_OPTIONS)
+            if access.credentials is None
+            else grpc.secure_channel(endpoint, access.credentials, CHANNEL_OPTIONS)
+            for endpoint in access.endpoints
+        ]
+        self._current = 0
+        self._token: _Metadata | None = None
+        self.cluster_id: int | None = None
+        """The ID in the store's first response, which all later responses must repeat."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        for channel in self._channels:
+            channel.close()
+
+    def range(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
+        return self._unary("KV/Range", request, kv_pb2.RangeResponse)
+
+    def txn(self, request: kv_pb2.TxnRequest, metadata: _Metadata) -> kv_pb2.TxnResponse:
+        return self._unary("KV/Txn", request, kv_pb2.TxnResponse, metadata)
+
+    def grant(self, lease_id: int, ttl_s: int) -> None:
+        request = lease_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl_s)
+        self._unary("Lease/LeaseGrant", request, lease_pb2.LeaseGrantResponse)
+
+    def lease(self, lease_id: int, *, keys: bool = False) -> lease_pb2.LeaseTimeToLiveResponse:
+        """Describe a lease. Its `grantedTTL` is 0 if the lease does not exist."""
+        request = lease_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        return self._unary("Lease/LeaseTimeToLive", request, lease_pb2.LeaseTimeToLiveResponse)
+
+    def lease_ids(self) -> list[int]:
+        request = lease_pb2.LeaseLeasesRequest()
+        response = self._unary("Lease/LeaseLeases", request, lease_pb2.LeaseLeasesResponse)
+        return [each.ID for each in response.leases]
+
+    def keep_alive(self, lease_ids: Sequence[int]) -> set[int]:
+        """Renew leases, and return the IDs of those that no longer exist."""
+        requests = [lease_pb2.LeaseKeepAliveRequest(ID=each) for each in lease_ids]
+
+        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> set[int]:
+            method = channel.stream_stream(
+                "/etcdserverpb.Lease/LeaseKeepAlive",
+                lease_pb2.LeaseKeepAliveRequest.SerializeToString,
+                lease_pb2.LeaseKeepAliveResponse.FromString,
+            )
+            responses = method(iter(requests), limit_s, tuple(metadata))
+            return {*lease_ids} - {each.ID for each in responses if each.TTL > 0}
+
+        return self._retried(send)
+
+    def _unary(
+        self, name: str, request: Message, kind: type[_Response], added: _Metadata = ()
+    ) -> _Response:
+        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> Any:
+            return _method(channel, name, kind)(request, limit_s, (*metadata, *added))
+
+        response = self._retried(send)
+        if self.cluster_id not in (None, response.header.cluster_id):
+            raise ImportFailed(
+                f"the endpoints of {self._access.name} belong to different clusters: give only "
+                "the endpoints of one cluster"
+            )
+        self.cluster_id = response.header.cluster_id
+        return response  # type: ignore[no-any-return]
+
+    def _retried(self, send: Callable[[grpc.Channel, float, _Metadata], Any]) -> Any:
+        """Send a call to one endpoint after another, until it succeeds or its time is over."""
+        access = self._access
+        # A store that has never answered is probably misaddressed, so give up early.
+        limit_s = self._timeout_s or (DEFAULT_TIMEOUT_S if self.cluster_id is None else CALL_S)
+        end, attempt_s = time.monotonic() + limit_s, limit_s / ATTEMPTS
+        failures: dict[str, str] = {}
+        while time.monotonic() < end or len(failures) < len(self._channels):
+            endpoint, channel = access.endpoints[self._current], self._channels[self._current]
+            try:
+                token = self._logged_in(channel, attempt_s)
+                return send(channel, attempt_s, (*access.metadata, ("hasleader", "true"), *token))
+            except grpc.RpcError as error:
+                failure = failure_from(error, endpoint, sent=True)
+                code, text = failure.code, error.details() or ""
+                if access.login is not None and text in _OLD_TOKEN:
+                    self._token = None
+                elif code not in _PASSING_CODES and text not in _PASSING_TEXTS:
+                    raise Rejected(access.name, code, text) from error
+            failures[endpoint] = f"{endpoint}: {failure.message}"
+            self._current = (self._current + 1) % len(self._channels)
+            time.sleep(RETRY_S)
+        advice = "; check the addresses and the TLS options" if self.cluster_id is None else ""
+        details = "; ".join(failures.values())
+        raise Unanswered(f"{access.name} did not answer within {limit_s:g} s ({details}){advice}")
+
+    def _logged_in(self, channel: grpc.Channel, limit_s: float) -> _Metadata:
+        """Return the metadata with the user's token, after logging in if that is necessary."""
+        login = self._access.login
+        if self._token is None and login is not None:
+            request = auth_pb2.AuthenticateRequest(name=login.user, password=login.password)
+            method = _method(channel, "Auth/Authenticate", auth_pb2.AuthenticateResponse)
+            try:
+                self._token = [("token", method(request, limit_s).token)]
+            except grpc.RpcError as error:
+                if error.details() != _NO_AUTHENTICATION:
+                    raise
+                self._token = []
+        return self._token or []
+
+
+def _method(channel: grpc.Channel, name: str, kind: type[Message]) -> Any:
+    return channel.unary_unary(
+        f"/etcdserverpb.{name}", lambda request: request.SerializeToString(), kind.FromString
+    )

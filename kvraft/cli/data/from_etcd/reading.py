@@ -1,0 +1,157 @@
+"""Reads the keys of both stores in pages, and pairs them, with one page of each in memory."""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from kvraft.cli.data.from_etcd.connection import COMPACTED, Connection, ImportFailed, Rejected
+from kvraft.cli.ui.output import count_of_keys
+from kvraft.etcd import kv_pb2
+
+PAGE_BYTES = 4 << 20
+"""The intended size of a page. etcd limits only the number of keys, so that number adapts."""
+FIRST_PAGE_KEYS = 16
+PAGE_KEYS = 500
+"""Maximum keys in a page, as in Kubernetes. etcd builds a page in memory, whatever its size."""
+LISTING_KEYS = 5_000
+"""Maximum keys in a page without values."""
+
+Read = Callable[[kv_pb2.RangeRequest], kv_pb2.RangeResponse]
+
+
+class Entry(NamedTuple):
+    key: bytes
+    value: bytes
+    lease: int
+    create_revision: int
+    mod_revision: int
+
+
+class Pair(NamedTuple):
+    """A key with its entry in each store. At least one of the stores has the key."""
+
+    key: bytes
+    source: Entry | None
+    target: Entry | None
+
+
+class Changes(NamedTuple):
+    """How etcd's keys at a later revision differ from the keys that the import reads."""
+
+    revision: int
+    written: int
+    deleted: int
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.written or self.deleted)
+
+    def __str__(self) -> str:
+        return f"{count_of_keys(self.written)} written, {self.deleted} deleted"
+
+
+def range_of(prefix: bytes) -> kv_pb2.RangeRequest:
+    """Return a request for all keys with a prefix. In etcd's API, a zero byte is an open bound."""
+    stem = prefix.rstrip(b"\xff")
+    end = stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+    return kv_pb2.RangeRequest(key=prefix or b"\0", range_end=end)
+
+
+def count_of(store: Connection, prefix: bytes) -> tuple[int, int]:
+    """Return the store's revision, and the number of keys with the prefix at that revision."""
+    request = range_of(prefix)
+    request.count_only = True
+    response = store.range(request)
+    return response.header.revision, response.count
+
+
+def paged(read: Read, request: kv_pb2.RangeRequest) -> Iterator[Entry]:
+    """Yield the entries of a range in key order. `request` is modified for each page."""
+    request.limit, most = FIRST_PAGE_KEYS, LISTING_KEYS if request.keys_only else PAGE_KEYS
+    while True:
+        try:
+            response = read(request)
+        except Rejected as error:
+            if error.code != "RESOURCE_EXHAUSTED" or request.limit == 1:
+                raise
+            request.limit = min(request.limit // 2, FIRST_PAGE_KEYS)  # the page was too large
+            continue
+        page = [
+            Entry(each.key, each.value, each.lease, each.create_revision, each.mod_revision)
+            for each in response.kvs
+        ]
+        has_more = response.more
+        del response
+        yield from page
+        if not has_more:
+            return
+        size = sum(len(each.key) + len(each.value) for each in page)
+        request.key = page[-1].key + b"\0"
+        request.limit = max(min(len(page) * PAGE_BYTES // size, 2 * request.limit, most), 1)
+
+
+def paired(sources: Iterator[Entry], targets: Iterator[Entry]) -> Iterator[Pair]:
+    """Merge the sorted entries of both stores."""
+    source, target = next(sources, None), next(targets, None)
+    while source is not None or target is not None:
+        key = min(each.key for each in (source, target) if each is not None)
+        pair = Pair(
+            key,
+            source if source is not None and source.key == key else None,
+            target if target is not None and target.key == key else None,
+        )
+        yield pair
+        if pair.source is not None:
+            source = next(sources, None)
+        if pair.target is not None:
+            target = next(targets, None)
+
+
+class Source:
+    """etcd's keys with one prefix, as of the revision at which the import began."""
+
+    def __init__(self, connection: Connection, prefix: bytes) -> None:
+        self.connection, self.prefix = connection, prefix
+        self.revision, self.count = count_of(connection, prefix)
+        self._readable = self.revision
+        """A revision that etcd has not compacted, and at which the keys are the same."""
+
+    def entries(self) -> Iterator[Entry]:
+        seen = 0
+        for entry in paged(self._read, range_of(self.prefix)):
+            seen += 1
+            yield entry
+        if seen != self.count:
+            raise ImportFailed(
+                f"etcd counted {count_of_keys(self.count)} at revision {self.revision}, but "
+                f"returned {seen}: compare its members with `etcdctl endpoint hashkv --cluster`"
+            )
+
+    def changes(self) -> Changes:
+        """Compare the keys with etcd's present keys, which needs no history."""
+        revision, count = count_of(self.connection, self.prefix)
+        if revision == self._readable:
+            return Changes(revision, 0, 0)
+        request = range_of(self.prefix)
+        request.revision, request.keys_only = revision, True
+        written = created = 0
+        for entry in paged(self.connection.range, request):
+            written += entry.mod_revision > self.revision
+            created += entry.create_revision > self.revision
+        return Changes(revision, written, self.count - (count - created))
+
+    def _read(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
+        """Read a page. After a compaction, use a later revision if it has the same keys."""
+        while True:
+            request.revision = self._readable
+            try:
+                return self.connection.range(request)
+            except Rejected as error:
+                if error.text != COMPACTED:
+                    raise
+            changes = self.changes()
+            if not changes.is_empty:
+                raise ImportFailed(
+                    f"etcd has compacted revision {self.revision}, and its keys have changed since "
+                    f"({changes}): stop the programs that write to etcd"
+                )
+            self._readable = changes.revision

@@ -1,0 +1,233 @@
+"""`kvraft import --from-etcd` with real etcd: failovers, compaction, limits, TLS and users."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from certificate_files import certificates
+from command_line import kvraft
+from compat.clusters import LIMIT_S, addresses
+from compat.tools import environment
+from waiting import until
+
+from kvraft.cli.data.from_etcd import copying
+from kvraft.cli.data.from_etcd.access import Access
+from kvraft.cli.data.from_etcd.connection import Connection
+from kvraft.cli.data.from_etcd.reading import paged, range_of
+from kvraft.etcd import kv_pb2
+
+LEASE = 0x694D77AA9E38260F
+PATIENT = ("--timeout", "60")
+
+
+@pytest.fixture
+def connect():
+    with ExitStack() as stack:
+        yield lambda cluster: stack.enter_context(
+            Connection(Access("the store", cluster.endpoints), LIMIT_S)
+        )
+
+
+@pytest.fixture
+def control(etcdctl):
+    def run(endpoints, *words, **variables):
+        command = [etcdctl, "--command-timeout=60s", f"--endpoints={','.join(endpoints)}", *words]
+        return subprocess.check_output(command, env=environment(**variables), text=True)
+
+    return run
+
+
+@pytest.fixture
+def after_write(monkeypatch):
+    """Return a list of functions, of which one is called after each transaction of the import."""
+    actions, plain_copy, txn = [], copying.Copier.copy, Connection.txn
+
+    def observed(*given):
+        response = txn(*given)
+        if actions:
+            actions.pop(0)()
+        return response
+
+    def copy(*given):
+        with monkeypatch.context() as patch:
+            patch.setattr(Connection, "txn", observed)
+            plain_copy(*given)
+
+    monkeypatch.setattr(copying.Copier, "copy", copy)
+    yield actions
+    assert actions == []
+
+
+def put(store, values, lease=0):
+    items = list(values.items())
+    step = max(min(128, (1 << 20) // max(len(key) + len(value) for key, value in items)), 1)
+    for start in range(0, len(items), step):
+        request = kv_pb2.TxnRequest()
+        for key, value in items[start : start + step]:
+            request.success.add(request_put=kv_pb2.PutRequest(key=key, value=value, lease=lease))
+        store.txn(request, ())
+
+
+def contents(store):
+    return {each.key: (each.value, each.lease) for each in paged(store.range, range_of(b""))}
+
+
+def numbered(count, size=100, prefix=b"/registry/"):
+    return {b"%s%06d" % (prefix, number): os.urandom(size) for number in range(count)}
+
+
+def words_of(source, target):
+    source_list, target_list = (",".join(each.endpoints) for each in (source, target))
+    return ["import", "--from-etcd", source_list, "--endpoints", target_list, *PATIENT]
+
+
+def test_failovers_of_both_stores_and_a_compaction(start_cluster, connect, control, after_write):
+    source, target = start_cluster("etcd"), start_cluster("kvraft")
+    etcd = connect(source)
+    etcd.grant(LEASE, 600)
+    put(etcd, numbered(3_000))
+    put(etcd, numbered(300, prefix=b"/registry/events/"), LEASE)
+    expected = contents(etcd)
+    for cluster in (source, target):  # the import starts at the leaders, and loses them
+        cluster.leading = cluster.leader()
+    words = words_of(source, target)
+    for position, cluster in ((2, source), (4, target)):
+        words[position] = f"{cluster.endpoints[cluster.leading]},{words[position]}"
+
+    def compact():
+        written = json.loads(control(source.endpoints, "put", "elsewhere", "", "-w", "json"))
+        control(source.endpoints, "compact", str(written["header"]["revision"]))
+
+    after_write += [compact, lambda: source.kill(source.leading)]
+    after_write += [lambda: target.kill(target.leading)]
+    done = kvraft(*words, "--prefix", "/registry/", "-o", "json")
+
+    assert done.exit_code == 0, done.output
+    shown = json.loads(done.stdout)
+    assert (shown["loaded"], shown["leases"], shown["verified"]) == (3_300, 1, True)
+    assert "WARNING" not in done.stderr
+    assert contents(connect(target)) == expected
+
+
+def test_writes_during_the_import_and_a_second_run(start_cluster, connect, control, after_write):
+    source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
+    etcd, copy = connect(source), connect(target)
+    put(etcd, numbered(1_000))
+    expected = contents(etcd)
+    after_write.append(lambda: control(source.endpoints, "put", "/registry/000999", "new"))
+    after_write.append(lambda: control(source.endpoints, "del", "--prefix", "/registry/00090"))
+
+    done = kvraft(*words_of(source, target))
+
+    assert (done.exit_code, contents(copy)) == (0, expected)
+    assert "(1 key written, 10 deleted), and kvraft LACKS THESE CHANGES" in done.stderr
+    assert kvraft(*words_of(source, target), "--overwrite").exit_code == 2
+    assert kvraft(*words_of(source, target), "--overwrite", "--delete-extra").exit_code == 0
+    assert contents(copy) == contents(etcd)
+
+
+def test_a_short_lease_outlives_the_import_and_then_expires(start_cluster, connect, after_write):
+    source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
+    etcd, copy, ttl_s = connect(source), connect(target), 8
+    put(etcd, {b"config": b"1"})
+    etcd.grant(LEASE, ttl_s)
+    put(etcd, {b"leader": b"node1"}, LEASE)
+    after_write.append(lambda: time.sleep(ttl_s + 1))  # a copy that takes longer than the TTL
+
+    done = kvraft(*words_of(source, target))
+
+    assert done.exit_code == 0, done.output
+    assert (copy.keep_alive([LEASE]), copy.lease(LEASE).grantedTTL) == (set(), ttl_s)
+    assert contents(copy)[b"leader"] == (b"node1", LEASE)
+    until(lambda: contents(copy) == {b"config": (b"1", 0)}, LIMIT_S)
+
+
+def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect):
+    source = start_cluster("etcd", 1, ["--max-request-bytes=3000000"])
+    target = start_cluster("kvraft", 1)
+    etcd = connect(source)
+    put(etcd, {b"a": b"", b"k" * 3_000: b"", b"large": bytes(2 << 20)})
+    etcd.grant(LEASE, 600)
+    put(etcd, numbered(10_001, size=0), LEASE)
+
+    refused = kvraft(*words_of(source, target))
+
+    assert (refused.exit_code, contents(connect(target))) == (1, {})
+    for fact in ("a name of more than 2048", "a value of more than 1572864", "than 10000 keys"):
+        assert fact in refused.stderr
+
+
+def test_large_values_after_small_ones_need_little_memory(start_cluster, connect):
+    source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
+    put(connect(source), numbered(1_000, prefix=b"a/"))
+    put(connect(source), dict.fromkeys(numbered(160, prefix=b"b/"), os.urandom(1_500_000)))
+    code = (
+        "import atexit, kvraft.cli.main as cli;"
+        "atexit.register(lambda: print(open('/proc/self/status').read())); cli.main()"
+    )
+    command = [sys.executable, "-c", code, *words_of(source, target)]
+
+    printed = subprocess.check_output(command, env=environment(), text=True)
+
+    assert printed.startswith("loaded 1160 keys; verified 1160 keys")
+    peak_mib = int(printed.partition("VmHWM:")[2].split()[0]) >> 10
+    assert peak_mib < 200, "the values have 229 MiB"
+
+
+@contextmanager
+def secured_etcd(etcd, folder, files):
+    """Run an etcd that demands client certificates, and whose tokens expire quickly."""
+    client, peer = addresses(2)
+    command = [
+        *(etcd, f"--data-dir={folder}/data", f"--initial-cluster=default=http://{peer}"),
+        *(f"--{each}-client-urls=https://{client}" for each in ("listen", "advertise")),
+        *(f"--{each}-peer-urls=http://{peer}" for each in ("listen", "initial-advertise")),
+        *(f"--cert-file={files['cert']}", f"--key-file={files['key']}", "--client-cert-auth"),
+        *(f"--trusted-ca-file={files['ca']}", "--log-level=fatal", "--bcrypt-cost=4"),
+    ]
+    with subprocess.Popen(command, env=environment()) as process:
+        try:
+            yield f"https://{client}"
+        finally:
+            process.kill()
+
+
+def test_tls_and_a_user(etcd, start_cluster, connect, control, after_write, tmp_path):
+    files, target = certificates(tmp_path), start_cluster("kvraft", 1)
+    tls = {"ETCDCTL_CACERT": files["ca"], "ETCDCTL_CERT": files["cert"]}
+    tls["ETCDCTL_KEY"] = files["key"]
+    (tmp_path / "password").write_text("secret\n")
+    with secured_etcd(etcd, tmp_path, files) as url:
+
+        def as_root(line):
+            return control([url], "--dial-timeout=60s", *line.split(), ETCDCTL_USER="root:r", **tls)
+
+        lease = as_root("lease grant 600").split()[1]
+        for line in (
+            *(f"put app/a 1 --lease {lease}", "put other 2", "user add root:r"),
+            *("user add mover:secret", "role add reader", "user grant-role mover reader"),
+            *("role grant-permission reader --prefix read app/", "auth enable"),
+        ):
+            as_root(line)
+        words = ["import", "--from-etcd", url, "--endpoints", target.endpoints[0]]
+        user = [*words, *PATIENT, "--etcd-user", "mover"]
+        for refused, reason in (
+            (kvraft(*words, "--timeout", "1"), "check the addresses and the TLS options"),
+            (kvraft(*words, *PATIENT, **tls), "; log in "),
+            (kvraft(*user, ETCDCTL_PASSWORD="wrong", **tls), "invalid user ID or password"),
+            (kvraft(*user, ETCDCTL_PASSWORD="secret", **tls), "permission denied"),
+        ):
+            assert (refused.exit_code, reason in refused.stderr) == (1, True), refused.output
+
+        # Turning authentication off and on again invalidates the token of the import.
+        after_write.append(lambda: (as_root("auth disable"), as_root("auth enable")))
+        options = [word for name, path in files.items() for word in (f"--etcd-{name}", path)]
+        options += ["--etcd-password-file", str(tmp_path / "password"), "--prefix", "app/"]
+        done = kvraft(*user, *options)
+
+    assert done.exit_code == 0, done.output
+    assert contents(connect(target)) == {b"app/a": (b"1", int(lease, 16))}
