@@ -1,11 +1,14 @@
 """The request context: caller, expected cluster and deadline of a request."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason
+
+FENCE_KEY: Final = "kvraft-fence"
+"""The metadata key for fencing tokens. A method that does not declare the key rejects it."""
 
 
 class RequestContext(NamedTuple):

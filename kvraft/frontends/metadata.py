@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, Wording, status_of
+from kvraft.api.context import FENCE_KEY, RequestContext
+from kvraft.api.errors import CallError, Wording, invalid, status_of
 from kvraft.api.services import Method, Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
@@ -27,9 +27,13 @@ def context_of(
     for key, value in metadata:
         if key == CLUSTER_KEY and value != cluster:  # join conflicting names, so the check fails
             cluster = str(value) if cluster is None else f"{cluster}, {value}"
-        elif key in method.metadata_keys:
+        elif key in method.metadata_keys or key == FENCE_KEY:
             declared.append((str(key), str(value)))
     try:
+        if declared and not method.metadata_keys:
+            raise invalid(
+                f"{FENCE_KEY}: only for the etcd API; set `fences` in the request instead"
+            )
         return services.gateway.context(caller, cluster, timeout, declared)
     except CallError as error:
         services.traffic.refused(error)

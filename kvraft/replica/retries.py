@@ -75,6 +75,8 @@ class Retries:
         """Reads, keepalives and outcome queries, which must not wait behind writes."""
         self.due_at = inf
         """The time from which `tick` must be called in each loop iteration."""
+        self.revision = 0
+        """The highest revision in a result so far. A follower can get a result before the entry."""
         self._stopping: Denied | None = None
         self._has_stopped = False
 
@@ -250,6 +252,8 @@ class _Command(Retried):
         identity, done, self._identity, self._done = self._identity, self._done, None, None
         if identity is not None:
             self._retries.sessions.release(identity)
+        if outcome.__class__ is Answer and outcome.revision > self._retries.revision:
+            self._retries.revision = outcome.revision
         if done is not None and outcome is not None:
             done(outcome)
 

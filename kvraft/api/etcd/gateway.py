@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.context import RequestContext
+from kvraft.api.context import FENCE_KEY, RequestContext
 from kvraft.api.errors import CallError, invalid, require
 from kvraft.api.etcd.errors import NO_LEADER, EtcdError
 from kvraft.api.gateway import Gateway, GetState
@@ -24,7 +24,6 @@ from kvraft.replica.outcomes import Denied, Done
 from kvraft.replica.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
-FENCE_KEY: Final = "kvraft-fence"
 METADATA_KEYS: Final = (HAS_LEADER_KEY, FENCE_KEY)
 FENCED_METHODS: Final = ("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn")
 """The methods that check fencing tokens. All other methods reject a call that has one."""
@@ -69,8 +68,12 @@ class EtcdGateway(Gateway):
         if context.metadata and (fences := self._admit(context)):
             state = partial(self._fenced_state, options, fences)
             Gateway.read(self, context, LINEARIZABLE, lambda get: done(partial(state, get)), reads)
-        else:
-            Gateway.read(self, context, options, done, reads)
+            return
+        if options.serializable and self._lacks_own_writes():
+            options = options._replace(
+                min_revision=max(options.min_revision, self._retries.revision)
+            )
+        Gateway.read(self, context, options, done, reads)
 
     def admitting(self, handler: Handler) -> Handler:
         """Wrap a handler so that the call's metadata is checked, whatever the handler does."""
@@ -103,6 +106,15 @@ class EtcdGateway(Gateway):
         if requires_leader(context) and self._node.is_leaderless():
             raise _no_leader()
         return fences
+
+    def _lacks_own_writes(self) -> bool:
+        """Return whether this node has answered a write that it has yet to apply, and soon can.
+
+        etcd applies a write before it answers, so its clients expect even a serializable read from
+        the same node to show the write.
+        """
+        node = self._node
+        return node.machine.revision < self._retries.revision and node.quorum_reachable()
 
     def _fenced_state(
         self, options: ReadOptions, fences: tuple[Fence, ...], confirmed: GetState

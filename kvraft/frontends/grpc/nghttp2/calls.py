@@ -5,7 +5,7 @@ import logging
 from collections import deque
 from typing import Any, Final, Self
 
-from kvraft.api.context import RequestContext
+from kvraft.api.context import FENCE_KEY, RequestContext
 from kvraft.api.errors import CallError, StatusCode
 from kvraft.api.long_responses import EncodedResponse
 from kvraft.api.services import Method, Services
@@ -71,7 +71,7 @@ class Router:
         self._etcd_rules = Rules(etcd, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
         self._metadata_keys = {
-            method: {key.encode() for key in (CLUSTER_KEY, *method.metadata_keys)}
+            method: {key.encode() for key in (CLUSTER_KEY, FENCE_KEY, *method.metadata_keys)}
             for method in self._methods.values()
         }
 
