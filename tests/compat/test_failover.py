@@ -1,0 +1,103 @@
+"""A Go program counts, locks and watches while the leader is killed every 5 seconds.
+
+Both stores must stay correct. Only kvraft must also answer every call to a surviving node.
+KVRAFT_TEST_FAILOVER_S sets the duration in seconds.
+"""
+
+import json
+import os
+import subprocess
+import time
+from collections import Counter
+
+import pytest
+from compat.clusters import LIMIT_S, Cluster, Kill, leaders_killed
+from compat.tools import environment
+from waiting import until
+
+DURATION_S = float(os.environ.get("KVRAFT_TEST_FAILOVER_S", "120"))
+COUNTER = "watched/counter"
+LOCKS = ("mutex", "election")
+"""The calls that wait for other clients, so that their duration says nothing about the store."""
+
+
+class BusyCluster:
+    """A cluster whose nodes are killed during a burst of writes, so that some are in flight."""
+
+    def __init__(self, cluster: Cluster, program: subprocess.Popen) -> None:
+        self._cluster, self._program = cluster, program
+        self.leader, self.restart = cluster.leader, cluster.restart
+        self.wait_until_ready = cluster.wait_until_ready
+
+    def kill(self, node: int) -> None:
+        print(file=self._program.stdin, flush=True)
+        assert self._program.stdout.readline() == "bursting\n"
+        self._cluster.kill(node)
+
+
+def observe(command: list, cluster: Cluster) -> tuple[dict, list[Kill]]:
+    """Run the program while leaders are killed, and return its report."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env=environment(), **pipes) as program:
+        try:
+            assert program.stdout.readline() == "started\n"
+            with leaders_killed(BusyCluster(cluster, program), every_s=5) as kills:
+                time.sleep(DURATION_S)
+                until(lambda: len(kills) >= 2, 3 * LIMIT_S)
+            output, _ = program.communicate(timeout=LIMIT_S)
+        finally:
+            program.kill()
+    assert program.returncode == 0
+    return json.loads(output), kills
+
+
+def check_watches(report: dict) -> list[dict]:
+    """Check that every watch got every event once and in order, and return the events."""
+    history, *others = report["watches"]
+    assert all(events == history for events in others)
+    revisions = [event["revision"] for event in history]
+    assert revisions == sorted(set(revisions))
+    assert len(report["stored"]) == 2
+    for stored in report["stored"]:
+        events = [event for event in history if event["key"] == stored["key"]]
+        assert [event["version"] for event in events] == list(range(1, stored["version"] + 1))
+        assert events[-1] == stored
+    return history
+
+
+def check_writes(calls: list[dict], history: list[dict]) -> None:
+    """Check that no write was lost or doubled. A call that failed may have been applied once."""
+    applied = Counter(event["value"] for event in history)
+    assert [value for value, times in applied.items() if times > 1] == []
+    revisions = {event["value"]: event["revision"] for event in history}
+    answered = [call for call in calls if call["value"] and not call["error"]]
+    assert [call for call in answered if revisions.get(call["value"], 0) != call["revision"]] == []
+    counts = [int(event["value"].split()[0]) for event in history if event["key"] == COUNTER]
+    assert counts == list(range(1, len(counts) + 1))
+
+
+def survives(call: dict, kills: list[Kill]) -> bool:
+    """Return whether the node of a call was up for the whole call."""
+    outages = (kill for kill in kills if kill.node == call["node"])
+    return not any(call["end"] >= it.killed_at and call["start"] <= it.ready_at for it in outages)
+
+
+@pytest.mark.parametrize("name", ["kvraft", "etcd"])
+def test_clients_stay_correct_while_leaders_are_killed(name, start_cluster, build_go):
+    program, cluster = build_go("./failover"), start_cluster(name)
+    report, kills = observe([program, *cluster.endpoints], cluster)
+
+    calls = [call for call in report["calls"] if survives(call, kills)]
+    failed = Counter(call["error"] for call in calls if call["error"])
+    longest = max(call["end"] - call["start"] for call in calls if call["kind"] not in LOCKS)
+    succeeded = Counter(call["kind"] for call in report["calls"] if not call["error"])
+    increments = sum(call["kind"] == "txn" and call["revision"] > 0 for call in report["calls"])
+    print(
+        f"\n{name}: {len(kills)} leaders killed, {increments} increments, {len(calls)} calls to"
+        f" surviving nodes, {failed.total()} failed {dict(failed)}, longest call {longest:.2f} s"
+    )
+    check_writes(report["calls"], check_watches(report))
+    assert report["overlaps"] == []
+    assert min(increments, *(succeeded[kind] for kind in LOCKS)) > len(cluster.endpoints)
+    if name == "kvraft" and os.environ.get("KVRAFT_TEST_STORE") != "etcd":
+        assert not failed
