@@ -169,7 +169,7 @@ class Retries:
 _WRITES: Final = Mutation | Request
 
 
-class _Read(Retried):
+class _Read:
     __slots__ = ("_done", "_reads", "_retries", "deadline")
 
     size, is_followed_up = 0, False
@@ -190,7 +190,7 @@ class _Read(Retried):
         self._done(denied)
 
 
-class _Command(Retried):
+class _Command:
     """A command without a request ID. Only a keepalive is repeated after an unknown outcome."""
 
     __slots__ = ("_command", "_done", "_identity", "_retries", "deadline", "is_followed_up", "size")

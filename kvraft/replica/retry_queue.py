@@ -1,8 +1,8 @@
 """The queue in which requests wait for their next attempt."""
 
-from abc import ABC, abstractmethod
 from collections import OrderedDict
 from math import inf
+from typing import Protocol
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
@@ -11,10 +11,8 @@ from kvraft.replica.outcomes import Deadlines, Denied
 _LATE = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "the deadline passed while the request waited")
 
 
-class Retried(ABC):
+class Retried(Protocol):
     """A request that can be attempted several times."""
-
-    __slots__ = ()
 
     deadline: float
     size: int
@@ -24,10 +22,8 @@ class Retried(ABC):
     and continues during a shutdown.
     """
 
-    @abstractmethod
     def attempt(self) -> None: ...
 
-    @abstractmethod
     def give_up(self, denied: Denied) -> None:
         """Fail the request, because it cannot be attempted again for the given reason."""
 
