@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.api.calls import Calls
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, StatusCode, Wording
-from kvraft.api.etcd.errors import STOPPED, EtcdError
+from kvraft.api.etcd.errors import STOPPED, EtcdError, wording_of
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
 from kvraft.api.watches import HistoryTurns
 from kvraft.core.commands import Reason
@@ -85,7 +85,12 @@ class Queues:
         The step has a deadline of its own. The client's could leave a write's outcome unknown.
         """
         step = context._replace(received_at=self._gateway.now(), timeout=None)
-        return await self._call(method, request, step)
+        try:
+            return await self._call(method, request, step)
+        except CallError as error:
+            if error.reason is Reason.LEASE_NOT_FOUND:
+                raise recipe_error(wording_of(error).message) from None
+            raise
 
     async def wait_until_first(
         self, context: RequestContext, name: bytes, lease_id: int, value: bytes = b""

@@ -136,7 +136,7 @@ async def test_a_waiter_fails_as_soon_as_its_lease_ends(etcd):
         await apply(etcd, LeaseRevoke(lease_id))
     assert await failure(locking) == ("UNKNOWN", "mutex: session is expired")
     assert await failure(campaigning) == NOT_LEADER
-    assert (await failure(queue.lock(11)))[1] == "etcdserver: requested lease not found"
+    assert await failure(queue.lock(11)) == ("UNKNOWN", "etcdserver: requested lease not found")
 
 
 async def test_a_lock_without_a_lease_gets_one_of_a_minute(etcd):
