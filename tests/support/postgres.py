@@ -1,35 +1,13 @@
 """A fixture: a PostgreSQL server of the test's own, reachable only through a Unix socket."""
 
-import os
-import pwd
-import shutil
 import signal
 import subprocess
 import tempfile
-from pathlib import Path
 
 import psycopg
 import pytest
+from postgres_programs import programs, unprivileged
 from waiting import until
-
-
-def programs():
-    """Return the directory with the server's programs. Debian keeps it off the PATH."""
-    on_path = shutil.which("initdb")
-    found = [Path(on_path)] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    if not found:
-        reason = "PostgreSQL is not installed: no initdb on the PATH or in /usr/lib/postgresql"
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
-    return found[-1].resolve().parent
-
-
-def unprivileged(folder):
-    """Return the options of Popen for a user that owns the folder: PostgreSQL refuses root."""
-    if os.geteuid() != 0:
-        return {}
-    user = pwd.getpwnam("nobody")
-    os.chown(folder, user.pw_uid, user.pw_gid)
-    return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,168 @@
+"""Kubernetes keeps its state in kvraft, also while kvraft's leader is killed.
+
+The cluster has no nodes, so its pods stay pending.
+"""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from urllib.parse import quote
+
+import pytest
+from compat import tools
+from compat.clusters import LIMIT_S
+from compat.kubernetes_control_plane import ControlPlane
+from waiting import until
+
+NAMESPACES = "/api/v1/namespaces"
+PODS, MAPS, EVENTS = (f"{NAMESPACES}/shop/{each}" for each in ("pods", "configmaps", "events"))
+DEPLOYMENTS = "/apis/apps/v1/namespaces/shop/deployments"
+ORDERS = "/apis/shop.test/v1/namespaces/shop/orders"
+REPLICAS = 100
+STORE_FAILURE = re.compile(
+    r".*(?:compact failed|PrevKv=nil|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
+)
+
+
+def item(name, **fields):
+    return {"metadata": {"name": name}, **fields}
+
+
+def order(name, **fields):
+    return item(name, apiVersion="shop.test/v1", kind="Order", **fields)
+
+
+def version_of(found):
+    return found["metadata"]["resourceVersion"]
+
+
+def create_a_namespace_once(plane):
+    plane.call("POST", NAMESPACES, item("shop"))
+    assert plane.call("POST", NAMESPACES, item("shop"), also=409)["reason"] == "AlreadyExists"
+
+
+def define_a_custom_resource(plane):
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    spec = {
+        "group": "shop.test",
+        "names": {"kind": "Order", "plural": "orders"},
+        "scope": "Namespaced",
+        "versions": [{"name": "v1", "schema": schema, "served": True, "storage": True}],
+    }
+    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    plane.call("POST", definitions, item("orders.shop.test", spec=spec))
+    until(lambda: plane.serves(ORDERS), LIMIT_S)
+    for number in range(40):
+        plane.call("POST", ORDERS, order(f"order-{number:02}"))
+
+
+def deploy(plane):
+    labels = {"app": "web"}
+    pod = {"containers": [{"name": "web", "image": "absent.invalid/web"}]}
+    template = {"metadata": {"labels": labels}, "spec": pod}
+    spec = {"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template}
+    plane.call("POST", DEPLOYMENTS, item("web", spec=spec))
+    until(lambda: len(plane.names(PODS)) == REPLICAS, LIMIT_S)
+    until(lambda: plane.names(EVENTS), LIMIT_S)
+
+
+def store_large_objects(plane):
+    for path, make, size in ((MAPS, item, 1 << 20), (ORDERS, order, 1_450_000)):
+        plane.call("POST", path, make("large", data={"text": "a" * size}))
+        plane.call("PATCH", f"{path}/large", {"data": {"text": "b" * size}})
+        assert plane.call("GET", f"{path}/large")["data"] == {"text": "b" * size}
+        plane.call("DELETE", f"{path}/large")
+    refusal = plane.call("POST", ORDERS, order("huge", data="a" * 1_700_000), also=500)
+    assert "too large" in refusal["message"]
+
+
+def lose_no_concurrent_update(plane):
+    def add(name):
+        while name not in (current := plane.call("GET", f"{MAPS}/shared"))["data"]:
+            current["data"][name] = ""
+            plane.call("PUT", f"{MAPS}/shared", current, also=409)
+
+    names = [f"writer-{number}" for number in range(40)]
+    plane.call("POST", MAPS, item("shared", data={"first": ""}))
+    with ThreadPoolExecutor(4) as writers:
+        list(writers.map(add, names))
+    assert plane.call("GET", f"{MAPS}/shared")["data"].keys() == {"first", *names}
+
+
+def list_from_a_current_cache(plane):
+    """The cache of an unchanged resource advances only through the store's progress reports."""
+    cached = 'apiserver_watch_cache_consistent_read_total{fallback="false".*"secrets".*"true"'
+    before = plane.metric(cached)
+    for number in range(10):
+        plane.call("POST", MAPS, item(f"new-{number}"))
+        assert f"new-{number}" in plane.names(MAPS)
+        plane.names("/api/v1/secrets")
+    assert plane.metric(cached) - before >= 8  # a list during an election may bypass the cache
+
+
+def read_pages_of_one_revision(plane):
+    expected, names = plane.names(ORDERS), []
+    page = plane.call("GET", f"{ORDERS}?limit=7")
+    plane.call("DELETE", f"{ORDERS}/{expected[-1]}")
+    while True:
+        names += [each["metadata"]["name"] for each in page["items"]]
+        assert page["metadata"].get("remainingItemCount", 0) == len(expected) - len(names)
+        if not (token := page["metadata"].get("continue")):
+            break
+        page = plane.call("GET", f"{ORDERS}?limit=7&continue={quote(token)}")
+    assert names == expected
+
+
+def replay_the_creation_of_the_pods(plane, start):
+    events = plane.watch(PODS, start, REPLICAS)
+    versions = [int(version_of(event["object"])) for event in events]
+    assert [event["type"] for event in events] == ["ADDED"] * REPLICAS
+    assert versions == sorted(set(versions))
+
+
+def scale_down_and_delete_the_namespace(plane):
+    plane.call("PATCH", f"{DEPLOYMENTS}/web", {"spec": {"replicas": 10}})
+    until(lambda: len(plane.names(PODS)) == 10, LIMIT_S)
+    plane.call("DELETE", f"{NAMESPACES}/shop")
+    until(lambda: "shop" not in plane.names(NAMESPACES), LIMIT_S)
+
+
+@pytest.fixture(scope="session")
+def programs():
+    return tools.kubernetes()
+
+
+@pytest.fixture
+def plane(programs, store, tmp_path):
+    with closing(ControlPlane(programs, tmp_path, store.endpoints)) as started:
+        yield started
+
+
+def test_the_control_plane_works_through_restarts_and_compaction(plane):
+    plane.restart("--event-ttl=20s")
+    plane.start_controllers()
+    create_a_namespace_once(plane)
+    start = version_of(plane.call("GET", PODS))
+    pods_at_start = f"{PODS}?resourceVersion={start}&resourceVersionMatch=Exact"
+    define_a_custom_resource(plane)
+    deploy(plane)
+    store_large_objects(plane)
+    lose_no_concurrent_update(plane)
+    list_from_a_current_cache(plane)
+    read_pages_of_one_revision(plane)
+    replay_the_creation_of_the_pods(plane, start)
+
+    plane.restart("--watch-cache=false")  # pages and old watches now reach the store
+    assert (len(plane.names(PODS)), plane.names(pods_at_start)) == (REPLICAS, [])
+    read_pages_of_one_revision(plane)
+    replay_the_creation_of_the_pods(plane, start)
+    until(lambda: not plane.names(EVENTS), LIMIT_S)  # their leases expire
+
+    plane.restart("--watch-cache-sizes=pods#0", "--etcd-compaction-interval=3s")
+    plane.start_controllers()
+    until(lambda: plane.call("GET", pods_at_start, also=410).get("code") == 410, LIMIT_S)
+    assert [event["object"]["code"] for event in plane.watch(PODS, start, 2)] == [410]
+    scale_down_and_delete_the_namespace(plane)
+
+    print(f"calls repeated after a lost connection: {plane.repeated_calls}")
+    assert STORE_FAILURE.findall(plane.log()) == []

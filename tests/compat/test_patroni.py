@@ -1,0 +1,174 @@
+"""Patroni fails over between two PostgreSQL servers, with kvraft's JSON gateway as its store."""
+
+import json
+import os
+import re
+import secrets
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import postgres_programs
+import pytest
+from compat import tools
+from compat.clusters import LIMIT_S, addresses, in_background
+from waiting import until
+
+TTL_S = 20
+"""The shortest leader lease that Patroni accepts."""
+STORE_FAILURE = re.compile(r".*(?:demoting self because DCS|Error communicating with DCS).*")
+
+
+class Member:
+    """A Patroni process and its PostgreSQL server."""
+
+    def __init__(self, name, folder, programs, endpoints):
+        self.name, self._folder, self._programs = name, folder, programs
+        self._address, api = addresses(2)
+        self._password = folder.joinpath("password").read_text()
+        users = {"superuser": "admin", "replication": "replicator"}
+        settings = {
+            "scope": "shop",
+            "name": name,
+            "etcd3": {"hosts": endpoints},
+            "restapi": {"listen": api, "connect_address": api},
+            "watchdog": {"mode": "off"},
+            "bootstrap": {
+                "dcs": {"ttl": TTL_S, "loop_wait": 2, "retry_timeout": 9},
+                "initdb": ["no-sync", "no-locale", "data-checksums"],
+            },
+            "postgresql": {
+                "bin_dir": str(postgres_programs.programs()),
+                "data_dir": str(folder / name),
+                "pgpass": str(folder / f"{name}.pgpass"),
+                "listen": self._address,
+                "connect_address": self._address,
+                "use_pg_rewind": True,
+                "basebackup": [{"checkpoint": "fast"}],
+                "authentication": {
+                    role: {"username": user, "password": self._password}
+                    for role, user in users.items()
+                },
+                "pg_hba": [f"host {each} all 127.0.0.1/32 md5" for each in ("all", "replication")],
+                "parameters": {"fsync": "off", "unix_socket_directories": ""},
+            },
+        }
+        folder.joinpath(f"{name}.yml").write_text(json.dumps(settings))
+
+    def start(self):
+        with self._folder.joinpath(f"{self.name}.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [self._programs / "patroni", f"{self.name}.yml"],
+                cwd=self._folder,
+                env=tools.environment(),
+                stdout=log,
+                stderr=log,
+                **postgres_programs.unprivileged(self._folder),
+            )
+
+    def crash(self):
+        self.process.kill()
+        self.process.wait()
+        pid_file = self._folder / self.name / "postmaster.pid"
+        with suppress(FileNotFoundError, ProcessLookupError):
+            os.kill(abs(int(pid_file.read_text().split()[0])), signal.SIGQUIT)
+            until(lambda: not pid_file.exists())
+
+    def log(self):
+        return self._folder.joinpath(f"{self.name}.log").read_text(errors="replace")
+
+    def control(self, *arguments):
+        """Run patronictl, and return its output."""
+        command = [self._programs / "patronictl", "-c", self._folder / f"{self.name}.yml"]
+        return subprocess.check_output([*command, *arguments], env=tools.environment(), text=True)
+
+    def query(self, statement):
+        """Return the result, or None if the statement fails."""
+        url = f"postgresql://admin@{self._address}/postgres?connect_timeout=5"
+        done = subprocess.run(
+            [postgres_programs.programs() / "psql", "-XAqt", "-c", statement, url],
+            env=tools.environment(PGPASSWORD=self._password),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return None if done.returncode else done.stdout.strip()
+
+    def is_primary(self):
+        return self.query("select pg_is_in_recovery()") == "f"
+
+
+@pytest.fixture(scope="session")
+def programs():
+    postgres_programs.programs()
+    return tools.python()
+
+
+@pytest.fixture
+def members(programs, store):
+    """Two members that start at once. The test fails if both are ever primaries."""
+    with ExitStack() as stack:
+        # PostgreSQL's user may be unable to enter pytest's directory.
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvraft-patroni-")))
+        folder.joinpath("password").write_text(secrets.token_hex())
+        one, two = (Member(name, folder, programs, store.endpoints) for name in ("one", "two"))
+        for member in (one, two):
+            member.start()
+            stack.callback(lambda member=member: print(*member.log().splitlines()[-3:], sep="\n"))
+            stack.callback(member.crash)
+        is_over = threading.Event()
+
+        def check_for_two_primaries():
+            while not is_over.wait(0.3):
+                assert not all(each.is_primary() for each in (one, two, one))
+
+        with in_background(check_for_two_primaries, is_over):
+            yield one, two
+
+
+def replicate_a_row(primary, replica, count):
+    """Wait until the pair has these roles, and until both servers have `count` rows."""
+    until(primary.is_primary, LIMIT_S)
+    assert primary.query("create table if not exists t (n int); insert into t values (1)") == ""
+    until(lambda: replica.query("select count(*) from t") == str(count), LIMIT_S)
+
+    def roles():
+        listed = json.loads(primary.control("list", "--format", "json"))
+        return {each["Member"]: (each["Role"], each["State"]) for each in listed}
+
+    expected = {primary.name: ("Leader", "running"), replica.name: ("Replica", "streaming")}
+    until(lambda: roles() == expected, LIMIT_S)
+
+
+def seconds_to_take_over(successor, fault):
+    started = time.monotonic()
+    fault()
+    until(successor.is_primary, LIMIT_S)
+    return time.monotonic() - started
+
+
+def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members):
+    first = until(lambda: next(filter(Member.is_primary, members), None), LIMIT_S)
+    (second,) = set(members) - {first}
+    until(lambda: second.query("select 1"), LIMIT_S)
+    replicate_a_row(first, second, 1)
+
+    first.control("switchover", "--leader", first.name, "--candidate", second.name, "--force")
+    replicate_a_row(second, first, 2)
+
+    after_shutdown = seconds_to_take_over(first, second.process.terminate)
+    second.process.wait(LIMIT_S)
+    second.start()
+    replicate_a_row(first, second, 3)
+
+    after_crash = seconds_to_take_over(second, first.crash)
+    first.start()
+    replicate_a_row(second, first, 4)
+
+    print(f"failover: {after_shutdown:.1f} s after a shutdown, {after_crash:.1f} s after a crash")
+    assert after_shutdown < TTL_S - 5 < after_crash < TTL_S + 15
+    assert [line for member in members for line in STORE_FAILURE.findall(member.log())] == []

@@ -1,0 +1,27 @@
+"""Where PostgreSQL's programs are, and which user may run them."""
+
+import os
+import pwd
+import shutil
+from pathlib import Path
+
+import pytest
+
+
+def programs():
+    """Return the directory with the server's programs. Debian keeps it off the PATH."""
+    on_path = shutil.which("initdb")
+    found = [Path(on_path)] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    if not found:
+        reason = "PostgreSQL is not installed: no initdb on the PATH or in /usr/lib/postgresql"
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
+    return found[-1].resolve().parent
+
+
+def unprivileged(folder):
+    """Return the options of Popen for a user that owns the folder: PostgreSQL refuses root."""
+    if os.geteuid() != 0:
+        return {}
+    user = pwd.getpwnam("nobody")
+    os.chown(folder, user.pw_uid, user.pw_gid)
+    return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
