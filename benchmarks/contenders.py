@@ -40,7 +40,13 @@ PROCESSES = "CAS in separate processes"
 """The workload in which each caller has its own client process."""
 GO_CAS, GO_READ = "CAS from Go", "linearizable read from Go"
 """Workloads of one Go process, in which each caller has its own connection."""
-GO = frozenset({GO_CAS, GO_READ})
+ETCD_PUT, ETCD_READ = "put by clientv3", "linearizable read by clientv3"
+ETCD_RANGE = "range of 10,000 keys by clientv3"
+BESIDE_RANGES = "one caller's puts and reads beside ranges"
+"""The workload that measures one more process while the callers read ranges of 10,000 keys."""
+CLIENTV3 = frozenset({ETCD_PUT, ETCD_READ, ETCD_RANGE, BESIDE_RANGES})
+"""Workloads of the Go process that use etcd's client library and API with both stores."""
+GO = frozenset({GO_CAS, GO_READ}) | CLIENTV3
 RedisClient = type[redis.PipelinedRedis] | type[redis.RedisPy]
 EVERYTHING = frozenset({CAS, READ, UNARY, PROCESSES}) | GO
 
@@ -74,7 +80,7 @@ def contenders() -> list[Contender]:
     found = [Contender(OWN, _own_servers, partial(_own_client, OWN), EVERYTHING)]
     if is_in_clone(LAST_RELEASE):  # this process cannot import the release's Python client
         client = partial(_own_client, RELEASED)
-        found.append(Contender(RELEASED, _released_servers, client, GO))
+        found.append(Contender(RELEASED, _released_servers, client, GO - CLIENTV3))
     if binary := etcd.find_etcd():
         found.append(_etcd(binary))
     if script := zookeeper.find_zookeeper():

@@ -1,13 +1,14 @@
 """Runs the same benchmark cases on several stores in interleaved rounds, and computes ratios."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from benchmarks import one_loop
-from benchmarks.client_processes import client_processes
-from benchmarks.contenders import GO, OWN, PROCESSES, Contender, Store
+from benchmarks.client_processes import ClientProcesses, client_processes
+from benchmarks.contenders import BESIDE_RANGES, ETCD_RANGE, GO, OWN, PROCESSES, Contender, Store
 from benchmarks.go_load import go_client
 from benchmarks.peers.servers import Servers
 from benchmarks.process import Meter
@@ -15,7 +16,7 @@ from benchmarks.report import Row, Step, medians, spread
 from benchmarks.sizes import Sizes
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 
-SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
+SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99, "longest_ms": 1.0}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,10 @@ class BenchmarkCase:
     """
     aims: tuple[tuple[str, float], ...] = ()
     """Ratios that tuning aims for, in the same form. They are shown, but not required."""
+    longest_ms: float | None = None
+    """Goal for the latency of kvraft's slowest operation in a round."""
+    stretch: int = 1
+    """Factor for the warm-up and measuring times, for operations that take about a second."""
 
     @property
     def name(self) -> str:
@@ -79,7 +84,16 @@ class Contest:
                 self._rate(kind, case, "" if rows or n else note) for n, kind in enumerate(kinds)
             ]
             rows += [self._ratio(kind, case, x) for kind, x in case.times if kind in kinds]
+            if case.longest_ms is not None:
+                rows += [self._longest(kind, case, case.longest_ms) for kind in kinds]
         return rows
+
+    def _longest(self, kind: str, case: BenchmarkCase, goal_ms: float) -> Row:
+        name = f"longest of {case.name}"
+        found = spread([each["longest_ms"] for each in self.figures[kind, case]])
+        if kind == OWN:
+            return Row(name, "ms", found, {"high": goal_ms})
+        return Row(f"{self.names[kind]}: {name}", "ms", found)
 
     def _rate(self, kind: str, case: BenchmarkCase, note: str) -> Row:
         figures = self.figures[kind, case]
@@ -112,8 +126,17 @@ async def _run_case(
     case: BenchmarkCase, kind: str, store: Store, servers: Servers, sizes: Sizes
 ) -> Figures:
     what = f"{store.name}, {case.name}"
+    endpoint, stretch = servers.endpoints[store.leader], case.stretch
+    sizes = replace(sizes, case_s=sizes.case_s * stretch, case_warm_s=sizes.case_warm_s * stretch)
+    if case.workload == BESIDE_RANGES:
+        with (
+            go_client(kind, ETCD_RANGE, case.callers, endpoint) as ranges,
+            go_client(kind, case.workload, 1, endpoint) as other,
+        ):
+            meter = Meter(servers.pids, store.leader, other.pids)
+            return await _figures(what, partial(_beside, ranges, other), meter, sizes)
     if case.workload in GO:
-        processes = go_client(kind, case.workload, case.callers, servers.endpoints[store.leader])
+        processes = go_client(kind, case.workload, case.callers, endpoint)
     elif case.workload == PROCESSES:
         processes = client_processes(kind, servers, case.callers)
     else:
@@ -123,6 +146,22 @@ async def _run_case(
     with processes as clients:
         meter = Meter(servers.pids, store.leader, clients.pids)
         return await _figures(what, clients.closed_loop, meter, sizes)
+
+
+async def _beside(
+    load: ClientProcesses,
+    measured: ClientProcesses,
+    seconds: float,
+    *,
+    warm_s: float,
+    at_edge: Callable[[], object],
+) -> Measured:
+    """Run two client processes at the same time, and return the results of the second."""
+    _, results = await asyncio.gather(
+        load.closed_loop(seconds, warm_s=warm_s, at_edge=lambda: None),
+        measured.closed_loop(seconds, warm_s=warm_s, at_edge=at_edge),
+    )
+    return results
 
 
 async def _figures(

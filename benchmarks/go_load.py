@@ -11,12 +11,27 @@ from functools import cache
 from pathlib import Path
 
 from benchmarks.client_processes import ClientProcesses, started
-from benchmarks.contenders import GO_CAS, GO_READ
+from benchmarks.contenders import (
+    BESIDE_RANGES,
+    CLIENTV3,
+    ETCD_PUT,
+    ETCD_RANGE,
+    ETCD_READ,
+    GO_CAS,
+    GO_READ,
+)
 from benchmarks.releases import ROOT
 
 SOURCES = ROOT / "benchmarks" / "go_client"
 PROGRAM = ROOT / "build" / "go_client"
-WORKLOADS = {GO_CAS: "cas", GO_READ: "read"}
+WORKLOADS = {
+    GO_CAS: "cas",
+    GO_READ: "read",
+    ETCD_PUT: "put",
+    ETCD_READ: "read",
+    ETCD_RANGE: "range",
+    BESIDE_RANGES: "mixed",
+}
 """The program's argument for each workload."""
 
 
@@ -40,5 +55,6 @@ def go_client(
     kind: str, workload: str, callers: int, endpoint: str
 ) -> AbstractContextManager[ClientProcesses]:
     """Start one Go process in which each caller has its own connection to `endpoint`."""
-    store = kind.split(maxsplit=1)[0]  # a release has the same API as this checkout
+    # A release has the same API as this checkout.
+    store = "clientv3" if workload in CLIENTV3 else kind.split(maxsplit=1)[0]
     return started([[str(build()), store, WORKLOADS[workload], str(callers), endpoint]])

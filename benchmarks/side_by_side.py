@@ -10,7 +10,11 @@ from dataclasses import replace
 
 from benchmarks import go_load
 from benchmarks.contenders import (
+    BESIDE_RANGES,
     CAS,
+    ETCD_PUT,
+    ETCD_RANGE,
+    ETCD_READ,
     GO,
     GO_CAS,
     GO_READ,
@@ -48,10 +52,17 @@ CASES = {
     ),
     "unary": (UNARY_WRITERS,),
     "go": (GO_WRITERS, GO_READERS),
+    "clientv3": (
+        BenchmarkCase(ETCD_PUT, 64, (("etcd", 0.85),), aims=(("etcd", 1.2),)),
+        BenchmarkCase(ETCD_READ, 64, (("etcd", 0.85),), aims=(("etcd", 1.2),)),
+        BenchmarkCase(ETCD_RANGE, 64, (("etcd", 0.5),), stretch=4),
+        BenchmarkCase(BESIDE_RANGES, 64, longest_ms=100, stretch=4),
+    ),
     "unbatched": (GO_WRITERS, GO_READERS, UNARY_WRITERS, WRITING_PROCESSES, ONE_WRITER),
 }
 """The benchmark cases of each part. The `unary` and `go` parts use unary gRPC calls instead of the
 pipeline. The `unbatched` part selects cases of the other parts in which no client batches calls.
+The `clientv3` part uses kvraft through its etcd API.
 """
 STORES = {"unbatched": {OWN, "etcd"}}
 """The kinds of stores that a part is limited to."""
@@ -93,6 +104,8 @@ def _takes_part(contender: Contender, parts: Iterable[str]) -> bool:
 
 
 def _sized(case: BenchmarkCase, sizes: Sizes) -> BenchmarkCase:
+    if case.workload in (ETCD_RANGE, BESIDE_RANGES):
+        return replace(case, callers=min(case.callers, sizes.case_range_callers))
     if case.workload != PROCESSES:
         return case
     return replace(case, callers=min(case.callers, sizes.case_processes))

@@ -34,6 +34,8 @@ class Sizes:
     """Benchmark cases with more callers than this limit are skipped."""
     case_processes: int = 16
     """Maximum number of client processes in a benchmark case."""
+    case_range_callers: int = 64
+    """Maximum number of callers that read large ranges in a benchmark case."""
     case_names: tuple[str, ...] = ("",)
     """Only benchmark cases whose names contain one of these texts are run."""
     hot_s: float = 3.0
@@ -90,6 +92,7 @@ QUICK = Sizes(
     case_warm_s=0.05,
     case_callers=64,
     case_processes=2,
+    case_range_callers=2,
     hot_s=0.1,
     locks_s=0.2,
     lock_waiters=8,

@@ -1,7 +1,9 @@
 // Command go_client drives kvraft or etcd with grpc-go. Each caller has its own connection and its
 // own key, and always has one unary call in flight.
 //
-//	go_client kvraft|etcd cas|read CALLERS HOST:PORT
+//	go_client kvraft|etcd|clientv3 cas|put|read|mixed|range CALLERS HOST:PORT
+//
+// The first argument selects the API and the library. The range workload needs clientv3.
 //
 // The program follows the protocol of client_processes.py: it prints a line when it is ready, reads
 // lines with a warm-up time and a measuring time in seconds, and responds to each with one line of
@@ -20,40 +22,47 @@ import (
 	"strconv"
 	"sync"
 	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
-const usage = "usage: go_client kvraft|etcd cas|read CALLERS HOST:PORT"
+const usage = "usage: go_client kvraft|etcd|clientv3 cas|put|read|mixed|range CALLERS HOST:PORT"
 
 // padding extends a counter of 16 digits to the value size of the Python callers, 256 bytes.
 var padding = bytes.Repeat([]byte("v"), 240)
 
-var workloads = map[string]func(*caller){"cas": (*caller).compareAndSet, "read": (*caller).read}
+var workloads = map[string]func(*caller){
+	"cas":   (*caller).compareAndSet,
+	"put":   (*caller).put,
+	"read":  (*caller).read,
+	"mixed": (*caller).putOrRead,
+	"range": func(c *caller) { c.store.(etcdClient).readRange() },
+}
 
 // A caller is the only writer of its key, so it knows the key's value and revision.
 type caller struct {
 	store      store
-	connection *grpc.ClientConn
 	key, value []byte
 	revision   uint64
 	writes     int
+	isPutNext  bool
 }
 
-func newCaller(store store, endpoint string, number int) *caller {
-	connection, err := grpc.NewClient(
-		"passthrough:///"+endpoint,
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithNoProxy(),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	c := &caller{store: store, connection: connection, key: fmt.Appendf(nil, "go/%011d", number)}
-	c.nextValue()
-	c.revision = store.put(connection, c.key, c.value)
+func newCaller(store store, number int) *caller {
+	c := &caller{store: store, key: fmt.Appendf(nil, "go/%011d", number)}
+	c.put()
 	return c
+}
+
+func (c *caller) put() {
+	c.nextValue()
+	c.revision = c.store.put(c.key, c.value)
+}
+
+func (c *caller) putOrRead() {
+	if c.isPutNext = !c.isPutNext; c.isPutNext {
+		c.read()
+	} else {
+		c.put()
+	}
 }
 
 func (c *caller) nextValue() {
@@ -63,7 +72,7 @@ func (c *caller) nextValue() {
 
 func (c *caller) compareAndSet() {
 	c.nextValue()
-	revision, succeeded := c.store.compareAndSet(c.connection, c.key, c.value, c.revision)
+	revision, succeeded := c.store.compareAndSet(c.key, c.value, c.revision)
 	if !succeeded || revision <= c.revision {
 		log.Fatalf("unexpected conflict on %s, which has only one writer", c.key)
 	}
@@ -71,7 +80,7 @@ func (c *caller) compareAndSet() {
 }
 
 func (c *caller) read() {
-	if !bytes.Equal(c.store.get(c.connection, c.key), c.value) {
+	if !bytes.Equal(c.store.get(c.key), c.value) {
 		log.Fatalf("unexpected value of %s, which has only one writer", c.key)
 	}
 }
@@ -115,14 +124,18 @@ func main() {
 	if len(os.Args) != 5 {
 		log.Fatal(usage)
 	}
-	store, operation := stores[os.Args[1]], workloads[os.Args[2]]
+	open, operation := stores[os.Args[1]], workloads[os.Args[2]]
 	count, err := strconv.Atoi(os.Args[3])
-	if store == nil || operation == nil || err != nil || count < 1 {
+	isRange := os.Args[2] == "range"
+	if open == nil || operation == nil || err != nil || count < 1 || (isRange && os.Args[1] != "clientv3") {
 		log.Fatal(usage)
 	}
 	callers := make([]*caller, count)
 	for number := range callers {
-		callers[number] = newCaller(store, os.Args[4], number)
+		callers[number] = newCaller(open(os.Args[4]), number)
+	}
+	if isRange {
+		callers[0].store.(etcdClient).fillRange(callers[0].value)
 	}
 	respond("ready")
 	for {

@@ -25,6 +25,13 @@ ROOT = Path(__file__).resolve().parents[2]
 GO_FIGURES = (
     {"CAS from Go, 64 callers", "linearizable read from Go, 64 callers"} if has_go() else set()
 )
+CLIENTV3_FIGURES = {
+    "put by clientv3, 64 callers",
+    "linearizable read by clientv3, 64 callers",
+    "range of 10,000 keys by clientv3, 2 callers",
+    "one caller's puts and reads beside ranges, 2 callers",
+    "longest of one caller's puts and reads beside ranges, 2 callers",
+}
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},
     "failover": {"failover, kill -9 of the leader", "failover, SIGSTOP of the leader"},
@@ -53,6 +60,7 @@ FIGURES = {
     "reads": {"linearizable read, 1 caller"},
     "unary": {"CAS by unary calls, 64 callers"},
     "go": GO_FIGURES,
+    "clientv3": CLIENTV3_FIGURES if has_go() else set(),
     "unbatched": {
         *GO_FIGURES,
         "CAS by unary calls, 64 callers",
