@@ -25,6 +25,8 @@ CUT_OFF = (
     "this backup lacks the log entries from index {before} on ({count} in all), which may include "
     "acknowledged writes; if a running node has applied them, back up that node instead"
 )
+USUAL_BYTES = 512 << 20
+"""The store size for which the client's default time limit of a backup suffices."""
 
 app = Commands(name="snapshot", help="Save and check backups.")
 
@@ -77,7 +79,7 @@ def save(
     """Back up the current state to a file, for `kvraft serve --restore`.
 
     The command fails within 5 seconds if the cluster has no quorum, and allows 5 minutes for the
-    transfer. --timeout replaces both limits.
+    transfer, or 5 minutes per 512 MiB if the store is larger. --timeout replaces both limits.
     """
     with spinner("saving a snapshot ..."):
         if data_dirs:
@@ -132,19 +134,24 @@ def check(
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
     """Download a backup from the cluster, or from one node if `serializable`."""
-    from kvraft_client.config import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
-
     with settings.client() as kv:
         if settings.timeout is None and not serializable:
             _require_majority(kv)
         info = kv.snapshot(
             file,
             consistency="serializable" if serializable else "linearizable",
-            timeout=settings.timeout or SNAPSHOT_TIMEOUT_S,
+            timeout=settings.timeout or _transfer_s(kv),
         )
         if serializable:
             tell_if_old(kv)
     return info
+
+
+def _transfer_s(kv: "Client") -> float:
+    from kvraft_client.config import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+
+    state_bytes = max(node.state_bytes for node in kv.status())
+    return SNAPSHOT_TIMEOUT_S * max(1, state_bytes / USUAL_BYTES)
 
 
 def _require_majority(kv: "Client") -> None:

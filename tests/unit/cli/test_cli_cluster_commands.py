@@ -301,6 +301,25 @@ def test_snapshot_save(kvraft, node, tmp_path):
     ]
 
 
+@pytest.mark.parametrize(
+    ("words", "method", "least_s"),
+    [(["hash"], "StateHash", 100), (["snapshot", "save", "-"], "Snapshot", 1_000)],
+)
+def test_a_large_store_gets_more_time(kvraft, node, words, method, least_s):
+    def large(request, context):
+        return cluster_pb2.StatusResponse(
+            header=node.header(), quorum_reachable=True, state_bytes=2 << 30
+        )
+
+    remaining_s = []
+    node.script["Status"] = [large] * 100
+    node.script[method] = [lambda _, context: remaining_s.append(context.time_remaining())]
+
+    kvraft(*words)
+
+    assert remaining_s[0] > least_s
+
+
 def test_snapshot_save_into_a_pipe(kvraft, node, monkeypatch):
     result = kvraft("snapshot", "save", "-")
 
