@@ -128,6 +128,8 @@ def test_writes_during_the_import_and_a_second_run(start_cluster, connect, contr
     assert kvraft(*words_of(source, target), "--overwrite").exit_code == 2
     assert kvraft(*words_of(source, target), "--overwrite", "--delete-extra").exit_code == 0
     assert contents(copy) == contents(etcd)
+    swapped = kvraft("import", "--from-etcd", *target.endpoints, "--endpoints", *source.endpoints)
+    assert (swapped.exit_code, "names an etcd cluster" in swapped.stderr) == (1, True)
 
 
 def test_a_short_lease_outlives_the_import_and_then_expires(start_cluster, connect, after_write):

@@ -25,12 +25,15 @@ from kvraft.cli.ui.arguments import fences_in
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure, printing_result, tell
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import count_of_keys
+from kvraft_client.errors import KvraftError
+from kvraft_client.policy.retry import OLDER_NODE
 
 if TYPE_CHECKING:
     from kvraft_client import Client
 
 ETCD_VERSION = 5
 """The first cluster version that accepts writes through etcd's API."""
+DIRECTION = "give etcd's addresses to --from-etcd, and kvraft's to --endpoints"
 NOTHING_WRITTEN = "nothing was imported"
 
 
@@ -77,10 +80,7 @@ def _begin(kv: "Client", source: Connection, target: Connection, choices: Choice
     count_of(target, choices.prefix)
     keys = Source(source, choices.prefix)
     if source.cluster_id == target.cluster_id:
-        raise ImportFailed(
-            "--from-etcd and --endpoints name the same cluster: give etcd's addresses to "
-            "--from-etcd, and kvraft's to --endpoints"
-        )
+        raise ImportFailed(f"--from-etcd and --endpoints name the same cluster: {DIRECTION}")
     if choices.delete_extra and not keys.count:
         raise ImportFailed(
             "etcd has no keys to copy, so --delete-extra would only delete kvraft's keys: check "
@@ -90,7 +90,14 @@ def _begin(kv: "Client", source: Connection, target: Connection, choices: Choice
 
 
 def _checked_plan(kv: "Client", comparison: Comparison, *, has_fences: bool) -> Plan:
-    plan = Plan(comparison, [] if has_fences else [each.prefix for each in kv.guards()])
+    try:
+        guarded = [each.prefix for each in kv.guards()]
+    except KvraftError as error:
+        if error.reason != OLDER_NODE:
+            raise
+        # The target has answered a call of etcd's API, which no older node serves.
+        raise ImportFailed(f"--endpoints names an etcd cluster: {DIRECTION}") from error
+    plan = Plan(comparison, [] if has_fences else guarded)
     with progress("checking", comparison.source.count) as advance:
         plan.make(advance)
     obstacles = list(plan.obstacles(kv))

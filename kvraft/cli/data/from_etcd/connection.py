@@ -90,6 +90,10 @@ class Connection:
         return self
 
     def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connections. Any thread may do so: a call in progress raises ValueError."""
         for channel in self._channels:
             channel.close()
 

@@ -97,13 +97,16 @@ class LeaseKeeper:
         self._periods: dict[int, float] = {}
         self._due: dict[int, float] = {}
         self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="kvraft-import-leases")
 
     def __enter__(self) -> Self:
-        threading.Thread(target=self._run, name="kvraft-import-leases", daemon=True).start()
+        self._thread.start()
         return self
 
     def __exit__(self, *_error: object) -> None:
         self._is_over.set()
+        self._renewing.close()
+        self._thread.join()
 
     def hold(self, ttls: Mapping[int, int]) -> None:
         """Grant each lease, or renew it if an earlier run or attempt has granted it."""
@@ -135,8 +138,7 @@ class LeaseKeeper:
         while not self._is_over.wait(POLL_S):
             now = time.monotonic()
             due = [lease_id for lease_id, at in self._due.copy().items() if at <= now]
-            # `renew_all` reports a lost lease. gRPC raises ValueError once the channel is closed.
-            with suppress(ImportFailed, ValueError):
+            with suppress(ImportFailed, ValueError):  # `renew_all` reports any lost lease
                 _renew(self._renewing, due)
                 self._due.update((each, now + self._periods[each]) for each in due)
 

@@ -9,6 +9,7 @@ from kvraft.cli.data.from_etcd.reading import Entry, Pair
 from kvraft.cli.ui.output import count_of_keys
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
+from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class Plan:
                     f"the keys and values need {needed} bytes, but kvraft's size limit is {limit}: "
                     f"raise it, for example with `kvraft limits set state_bytes={2 * needed}`"
                 )
-            for node in kv.status():
+            for node in kv.status(timeout=DEFAULT_TIMEOUT_S):
                 yield from self._node_obstacles(node)
 
     def _lease_obstacles(self, room: int) -> Iterator[str]:
