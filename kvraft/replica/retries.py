@@ -17,6 +17,7 @@ from kvraft.core.commands import (
     Reason,
     Request,
     Resolve,
+    SessionClose,
     SessionRequestId,
     encode_command,
 )
@@ -38,6 +39,10 @@ TEMPORARY: Final = frozenset(
 """The errors that a later attempt may not get."""
 SESSION_POLL_S: Final = 1.0
 """Interval at which a node with open sessions looks for idle ones."""
+SESSION_CLOSE_S: Final = 0.5
+"""Deadline for closing a session. A shutdown waits this long at most, and a session that stays
+open expires by itself.
+"""
 
 
 class Attempts(Submitter, Protocol):
@@ -130,7 +135,8 @@ class Retries:
             self._wake()
         if not self.writes.waiting:
             idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
-            self.sessions.close_idle(now, idle_s)
+            for session_id in self.sessions.take_idle(now, idle_s):
+                self._close(session_id, now + SESSION_CLOSE_S)
         if self.writes.waiting or self.others.waiting or self._stopping:
             self.due_at = -inf
         else:
@@ -156,6 +162,12 @@ class Retries:
     def idle(self) -> bool:
         """Whether no request is waiting, and no session is open."""
         return not (self.writes.waiting or self.others.waiting or self.sessions)
+
+    def _close(self, session_id: int, deadline: float) -> None:
+        """Close a session, which frees the results that no later write has acknowledged."""
+        closing = _Command(self, SessionClose(session_id), deadline, lambda _: None)
+        closing.is_followed_up = True  # a leader that shuts down must wait for its successor
+        closing.attempt()
 
     def _on_opened(self, denied: Denied | None) -> None:
         self.due_at = -inf

@@ -18,8 +18,8 @@ class Retried(Protocol):
     size: int
     """The size of the request's command in bytes."""
     is_followed_up: bool
-    """Whether an earlier attempt had an unknown outcome. Such a request may wait in a full queue,
-    and continues during a shutdown.
+    """Whether the request completes earlier work, such as an attempt with an unknown outcome. Such
+    a request may wait in a full queue, and continues during a shutdown.
     """
 
     def attempt(self) -> None: ...

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Protocol
 
-from kvraft.core.commands import Command, SessionClose, SessionOpen, SessionRequestId
+from kvraft.core.commands import Command, SessionOpen, SessionRequestId
 from kvraft.core.deduplication import FIRST_SEQUENCE
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import SessionResult
@@ -13,10 +13,6 @@ from kvraft.replica.outcomes import Answer, Denied, Done
 
 OPEN_S = 5.0
 """Deadline for opening a session."""
-CLOSE_S = 0.5
-"""Deadline for closing a session. A shutdown waits this long at most, and a session that stays
-open expires by itself.
-"""
 SUSPENSION_S = 1.0
 """Time for which no request ID is issued after the cluster had no room for a session or result."""
 
@@ -50,7 +46,7 @@ _NO_SESSION = _Session(0, 0, -inf)
 
 
 class SessionPool:
-    """Issues request IDs. Sessions are opened on demand, and closed when they are idle.
+    """Issues request IDs. Sessions are opened on demand.
 
     A session accepts only `session_window` IDs beyond its oldest unfinished write. When a burst or
     one slow write has used them up, the pool continues with another session.
@@ -114,14 +110,16 @@ class SessionPool:
     def is_suspended(self) -> bool:
         return self._node.now() < self._suspended_until
 
-    def close_idle(self, now: float, idle_s: float) -> None:
-        """Close the sessions that were unused for `idle_s`, which frees their stored results."""
+    def take_idle(self, now: float, idle_s: float) -> list[int]:
+        """Remove the sessions that were unused for `idle_s`. The caller must close them."""
+        idle = []
         for session in tuple(self._sessions.values()):
             if session.pending or session.polled[0] != session.next_sequence:
                 session.polled = (session.next_sequence, now)
             if not session.pending and now - session.polled[1] >= idle_s:
                 self.forget(session.number)
-                self._node.follow_up(SessionClose(session.number), now + CLOSE_S, lambda _: None)
+                idle.append(session.number)
+        return idle
 
     def _find_room(self) -> _Session:
         if not self.is_suspended:

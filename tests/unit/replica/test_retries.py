@@ -288,6 +288,17 @@ def test_a_stopping_node_finishes_an_unknown_write_and_closes_its_session(warm_f
     assert follower.replica.idle
 
 
+def test_a_stopping_leader_closes_its_session_through_its_successor(warm):
+    warm.replica.stop_accepting()
+    warm.consensus.role = Role.FOLLOWER
+    warm.replica.on_following(None, 2, "leadership was transferred")
+    warm.tick()
+    assert not warm.replica.idle
+    warm.replica.on_following("n2", 2, "n2 leads")
+    warm.tick()
+    assert isinstance(forwarded(warm).command, SessionClose)
+
+
 def test_a_node_that_stops_without_a_leader_answers_every_waiting_request(warm):
     unknown = start(warm)
     depose(warm)
