@@ -56,10 +56,12 @@ METHODS: Final[Mapping[type, str]] = dict(_counted_methods())
 class Method:
     """Request statistics of one method since the node started."""
 
-    __slots__ = ("ends", "name", "seconds", "untimed")
+    __slots__ = ("ends", "name", "seconds", "untimed", "waits")
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, waits: bool = False) -> None:
         self.name = name
+        self.waits = waits
+        """Whether a request waits for other clients, so that a long one is not a slow request."""
         self.ends = dict.fromkeys(REASONS, 0)
         """Number of finished requests, by result (OK or an error reason)."""
         self.seconds = Histogram(BOUNDS_S)
@@ -198,9 +200,9 @@ class Traffic:
     def methods(self) -> list[Method]:
         return [self._unread, *self._by_request.values()]
 
-    def add(self, request: type, name: str) -> None:
+    def add(self, request: type, name: str, *, waits: bool) -> None:
         """Keep statistics for a further method, which has requests of the given type."""
-        self._by_request[request] = Method(name)
+        self._by_request[request] = Method(name, waits=waits)
 
     def refused(self, error: CallError) -> None:
         """Count a request that was rejected before it was decoded."""
@@ -217,5 +219,5 @@ class Traffic:
         now = self.now()
         method.ends[end] += 1
         method.seconds.add(now - began)
-        if now - began >= SLOW_S:
+        if now - began >= SLOW_S and not method.waits:
             self.slow.add(method.name, began, now, index)

@@ -8,6 +8,7 @@ from tempfile import gettempdir
 import pytest
 import trustme
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
 from kvraft.core.limits import RequestLimits
 
@@ -24,6 +25,7 @@ def test_defaults():
     assert config.advertise == "127.0.0.1:4379"
     assert (config.rejoin, config.restore, config.client_tls) == (None, None, None)
     assert config.state_mib << 20 == RequestLimits().state_bytes
+    assert config.etcd_progress_ms == ServiceLimits().etcd_progress_ms
 
 
 @pytest.mark.parametrize(
@@ -414,6 +416,8 @@ BAD = [
     (["--client-tls-auth", "none"], "--client-tls-auth has no effect, because .* without TLS"),
     (["--client-tls-auth", "required"], "--client-tls-auth has no effect, because .* without TLS"),
     (["--client-tls-close-expired"], "--client-tls-close-expired has no effect, because"),
+    (["--etcd-progress-ms", "99"], "--etcd-progress-ms: expected 100 to 3600000 milliseconds"),
+    (["--etcd-progress-ms", "5s"], "--etcd-progress-ms: expected 100 to .* got '5s'"),
     (["--state-mib", "0"], "--state-mib: expected 1 to"),
     (["--state-mib", "x"], "--state-mib: expected 1 to .* got 'x'"),
     (["--state-mib", "²"], "--state-mib: expected 1 to .* got '²'"),

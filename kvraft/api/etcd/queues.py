@@ -32,9 +32,9 @@ Call = Callable[[str, Any, RequestContext], Awaitable[Any]]
 """Calls another method of the etcd API, such as "KV/Txn", with a request."""
 
 
-def recipe_error(text: str) -> EtcdError:
+def recipe_error(text: str, reason: Reason = Reason.INVALID) -> EtcdError:
     """Return an error of the Go client's recipes, to which etcd gives no status code."""
-    return EtcdError(Wording(StatusCode.UNKNOWN, text, has_details=False))
+    return EtcdError(Wording(StatusCode.UNKNOWN, text, has_details=False), reason)
 
 
 def if_created(key: bytes, revision: int) -> TxnRequest:
@@ -82,15 +82,17 @@ class Queues:
     async def call(self, method: str, request: Any, context: RequestContext) -> Any:
         """Call a method as one step of a longer call.
 
-        The step has a deadline of its own. The client's could leave a write's outcome unknown.
+        The step has a deadline of its own. The client's could leave a write's outcome unknown. As
+        in etcd, a rejection keeps its text but loses its status code.
         """
         step = context._replace(received_at=self._gateway.now(), timeout=None)
         try:
             return await self._call(method, request, step)
         except CallError as error:
-            if error.reason is Reason.LEASE_NOT_FOUND:
-                raise recipe_error(wording_of(error).message) from None
-            raise
+            wording = wording_of(error)
+            if wording.code is StatusCode.UNAVAILABLE:
+                raise
+            raise recipe_error(wording.message, error.reason) from None
 
     async def wait_until_first(
         self, context: RequestContext, name: bytes, lease_id: int, value: bytes = b""

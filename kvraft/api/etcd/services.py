@@ -87,7 +87,8 @@ class EtcdServices:
         if isinstance(service, WatchService):
             method.encode = bytes
         if not method.streams_responses:
-            self._services.traffic.add(method.request, f"etcd.{name}")
+            waits = name in ("Lock/Lock", "Election/Campaign")
+            self._services.traffic.add(method.request, f"etcd.{name}", waits=waits)
         return method
 
     async def _call(self, name: str, request: Any, context: RequestContext) -> Any:

@@ -25,6 +25,8 @@ QUEUED_REQUESTS: Final = 16
 """A stream stops reading requests while this many are waiting to be handled."""
 EVENTS_PER_ITERATION: Final = 1_000
 """A stream yields to the event loop after encoding this many events of one revision (3 ms)."""
+COMPACTED_IDS: Final = 64
+"""Number of compacted watches whose cancellation a stream still confirms, as etcd does."""
 HEADER_BYTES: Final = 100
 """Upper bound on the size of a response without its events."""
 
@@ -48,6 +50,7 @@ class WatchStream:
         self._context = context
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
+        self._compacted: deque[int] = deque(maxlen=COMPACTED_IDS)
         self._ready: dict[int, None] = {}
         """IDs of the watches that may have a message to send."""
         self._requests: asyncio.Queue[Callable[[], Awaitable[None]]]
@@ -160,7 +163,11 @@ class WatchStream:
     async def _cancel(self, watch_id: int, why: str = "") -> None:
         if (watch := self._watches.pop(watch_id, None)) is not None:
             watch.watcher.close()
-            await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
+        elif watch_id in self._compacted:
+            self._compacted.remove(watch_id)
+        else:
+            return
+        await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
 
     async def _request_progress(self) -> None:
         self._owes_progress = True
@@ -236,6 +243,7 @@ class WatchStream:
         await self._respond(watch_id, message.revision, events)
 
     async def _report_compacted(self, watch_id: int) -> None:
+        self._compacted.append(watch_id)
         oldest = self._gateway.oldest_etcd_watch
         await self._respond(watch_id, 0, canceled=True, compact_revision=oldest)
 

@@ -86,9 +86,10 @@ async def test_the_remaining_time_falls_between_log_entries(etcd):
     leases, node = Leases(etcd), etcd.node
     began = node.now()
     await leases.grant(600, 1)
-    assert 599 - (node.now() - began) <= (await leases.describe(1)).TTL + 1 <= 600
-    node.environment.advance(3)
-    assert 596 - (node.now() - began - 3) <= (await leases.describe(1)).TTL + 1 <= 597
+    for most in (599, 596):
+        left = (await leases.describe(1)).TTL
+        assert 598 - (node.now() - began) <= left <= most
+        node.environment.advance(3)
     node.environment.advance(600)
     assert (await leases.describe(1)).TTL == -1
 

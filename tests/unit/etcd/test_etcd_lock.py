@@ -139,6 +139,17 @@ async def test_a_waiter_fails_as_soon_as_its_lease_ends(etcd):
     assert await failure(queue.lock(11)) == ("UNKNOWN", "etcdserver: requested lease not found")
 
 
+async def test_waiting_for_a_lock_is_not_a_slow_request(etcd):
+    queue = await Queue.of(etcd)
+    await queue.lock(10)
+    waiter = queue.lock(11)
+    await queue.waiting(1)
+    etcd.node.environment.advance(10)
+    await apply(etcd, LeaseRevoke(10))
+    await waiter
+    assert "etcd.Lock/Lock" not in [each.method for each in etcd.services.traffic.slow.last]
+
+
 async def test_a_lock_without_a_lease_gets_one_of_a_minute(etcd):
     key = (await Queue(etcd).lock(0)).key
     lease = etcd.node.machine.describe_lease(int(key.removeprefix(b"q/"), 16))

@@ -158,6 +158,9 @@ async def test_a_watch_starts_at_the_compacted_revision_but_not_below(etcd):
     assert not (await stream.create(key=b"a", start_revision=2)).canceled
     ended = await stream.read()
     assert (ended.watch_id, ended.canceled, ended.compact_revision) == (0, True, 3)
+    await stream.call.write(WatchRequest(cancel_request={"watch_id": 0}))
+    confirmed = await stream.read()
+    assert (confirmed.watch_id, confirmed.canceled, confirmed.compact_revision) == (0, True, 0)
     await stream.create(key=b"a", start_revision=3)
     assert [each.kv.mod_revision for each in events_of(await stream.settle(), 1)] == [3, 4]
 
@@ -289,9 +292,34 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_misses_nothin
         for _ in range(100):
             await put(etcd, b"a", value=bytes(100_000))
         assert etcd.node.watches.fell_behind
-        assert 0 < etcd.services.buffers.used < 1 << 20
+        await until(lambda: etcd.services.buffers.used)
+        assert etcd.services.buffers.used < 1 << 20
         events = events_of(await stream.settle())
     assert [each.kv.mod_revision for each in events] == list(range(2, 102))
+
+
+@pytest.mark.parametrize("limits", [replace(LIGHT, reply_bytes=200_000, buffer_bytes=4 << 20)])
+async def test_unsent_fragments_count_against_the_memory_budget(etcd):
+    address, options = etcd.address, [("grpc.http2.bdp_probe", 0)]
+    async with grpc.aio.insecure_channel(address, options=options) as channel:
+        streams = [Stream(etcd._replace(channel=channel)) for _ in range(5)]
+        for stream in streams:
+            await stream.create(**ALL, fragment=True)
+        await put(etcd, *(b"%d" % n for n in range(12)), value=bytes(100_000))
+        await until(lambda: len(etcd.node.watches) < 5)
+
+        async def read_revision(stream: Stream) -> str:
+            try:
+                while (await stream.read()).fragment:
+                    pass
+            except grpc.aio.AioRpcError as error:
+                return error.code().name
+            return "OK"
+
+        ends = set(await asyncio.gather(*map(read_revision, streams)))
+    assert ends != {"OK"}
+    assert ends <= {"OK", "UNAVAILABLE", "INTERNAL"}  # the codes after which clients resume
+    await until(lambda: not etcd.services.buffers.used and not etcd.node.watches)
 
 
 async def test_only_a_stream_that_requires_a_leader_ends_without_one(etcd):

@@ -356,6 +356,15 @@ async def test_a_lagging_watch_and_the_reason_of_its_end_are_reported(http):
     assert samples["watches_ended_total", "SHUTTING_DOWN"] == 0
 
 
+async def test_the_age_of_the_history_grows_between_log_entries(http):
+    node = http.node
+    node.clock = lambda: node.applied_at + 2
+    assert (await scraped(http))["history_age_seconds",] == 0
+    for node.time_ms in (1_000, 31_000):
+        node.apply(Put(b"a", b"1"))
+    assert (await scraped(http))["history_age_seconds",] == pytest.approx(32, abs=0.01)
+
+
 # -- slow requests
 
 

@@ -1,0 +1,97 @@
+"""etcd's watches, keepalives and lock requests on real nodes that lose their leader."""
+
+import asyncio
+import signal
+
+import grpc.aio
+import pytest
+from etcd_calls import failure
+from machines import Machines
+
+from kvraft.etcd import (
+    kv_pb2,
+    kv_pb2_grpc,
+    lease_pb2,
+    lease_pb2_grpc,
+    lock_pb2,
+    lock_pb2_grpc,
+    watch_pb2,
+    watch_pb2_grpc,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio, pytest.mark.timeout(180)]
+
+HAS_LEADER = (("hasleader", "true"),)
+
+
+@pytest.fixture
+def machines(tmp_path):
+    found = Machines(tmp_path, "n1 n2 n3")
+    try:
+        found.begin("--etcd-progress-ms", "100")
+        yield found
+    finally:
+        found.end()
+
+
+def leader_and_followers(machines):
+    with machines["n1"].client() as kv:
+        (status,) = kv.status()
+    return machines[status.leader], [it for it in machines.values() if it.name != status.leader]
+
+
+async def watch(channel, metadata=(), **fields):
+    call = watch_pb2_grpc.WatchStub(channel).Watch(metadata=metadata)
+    await call.write(watch_pb2.WatchRequest(create_request=fields))
+    assert (await call.read()).created
+    return call
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machines, fault):
+    leader, (survivor, _) = leader_and_followers(machines)
+    async with grpc.aio.insecure_channel(survivor.endpoint) as channel:
+        keys, leases = kv_pb2_grpc.KVStub(channel), lease_pb2_grpc.LeaseStub(channel)
+        locks = lock_pb2_grpc.LockStub(channel)
+        for lease_id in (1, 2):
+            await leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600, ID=lease_id))
+        held = await locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=1))
+        queued = await watch(channel, key=b"lock/2")
+        waiter = locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=2), metadata=HAS_LEADER)
+        await queued.read()
+        watching = await watch(channel, HAS_LEADER, key=b"n")
+        renewing = leases.LeaseKeepAlive(metadata=HAS_LEADER)
+
+        async def renew() -> int:
+            await renewing.write(lease_pb2.LeaseKeepAliveRequest(ID=2))
+            return (await renewing.read()).TTL
+
+        values = [b"%d" % number for number in range(20)]
+        for value in values:
+            both = asyncio.gather(renew(), keys.Put(kv_pb2.PutRequest(key=b"n", value=value)))
+            if value == b"10":
+                leader.process.send_signal(fault)
+            assert (await both)[0] == 600
+        seen = []
+        while len(seen) < len(values):
+            seen += [event.kv.value for event in (await watching.read()).events]
+        assert (seen, waiter.done()) == (values, False)
+        await locks.Unlock(lock_pb2.UnlockRequest(key=held.key))
+        assert (await waiter).key == b"lock/2"
+
+
+async def test_without_a_quorum_only_watches_that_require_a_leader_end(machines):
+    survivor, *others = machines.values()
+    async with grpc.aio.insecure_channel(survivor.endpoint) as channel:
+        reporting = await watch(channel, key=b"key", progress_notify=True)
+        assert not (await reporting.read()).events
+        plain, strict = [await watch(channel, each, key=b"key") for each in ((), HAS_LEADER)]
+        for other in others:
+            other.kill()
+        assert await failure(strict.read()) == ("UNAVAILABLE", "etcdserver: no leader")
+        others[0].start(list(machines.values()))
+        with survivor.client() as kv:
+            await asyncio.to_thread(kv.put, "key", "back")
+        assert (await plain.read()).events[0].kv.value == b"back"
+        survivor.process.terminate()
+        assert await failure(plain.read()) == ("UNAVAILABLE", "etcdserver: server stopped")
