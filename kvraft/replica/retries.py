@@ -293,7 +293,7 @@ class _Write(_Command):
             if not sessions.is_suspended:
                 self._wait_for_session()
                 return
-        elif command.__class__ is Request:
+        elif isinstance(command, Request):
             command = Request(command.mutation, command.condition, identity, command.fences)
         else:
             command = Request(command, None, identity)

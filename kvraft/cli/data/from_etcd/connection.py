@@ -52,6 +52,7 @@ _ADVICE = {
 
 _Metadata = Sequence[tuple[str, str]]
 _Response = TypeVar("_Response", bound=Message)
+_Result = TypeVar("_Result")
 
 
 class ImportFailed(Exception):  # noqa: N818 - named like the client's errors
@@ -135,8 +136,10 @@ class Connection:
     def _unary(
         self, name: str, request: Message, kind: type[_Response], added: _Metadata = ()
     ) -> _Response:
-        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> Any:
-            return _method(channel, name, kind)(request, limit_s, (*metadata, *added))
+        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> _Response:
+            method = _method(channel, name, kind)
+            response: _Response = method(request, limit_s, (*metadata, *added))
+            return response
 
         response = self._retried(send)
         if self.cluster_id not in (None, response.header.cluster_id):
@@ -145,9 +148,9 @@ class Connection:
                 "the endpoints of one cluster"
             )
         self.cluster_id = response.header.cluster_id
-        return response  # type: ignore[no-any-return]
+        return response
 
-    def _retried(self, send: Callable[[grpc.Channel, float, _Metadata], Any]) -> Any:
+    def _retried(self, send: Callable[[grpc.Channel, float, _Metadata], _Result]) -> _Result:
         """Send a call to one endpoint after another, until it succeeds or its time is over."""
         access = self._access
         # A store that has never answered is probably misaddressed, so give up early.
