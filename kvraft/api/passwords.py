@@ -1,0 +1,218 @@
+"""Derives keys from passwords, and slows down the guessing of passwords.
+
+A password's key is `scrypt(password, salt)`. The replicated state holds the salt and the SHA-256 of
+the key, and a login returns the key inside a token. A login therefore writes nothing.
+
+The logins from one address are checked one at a time, and a failure delays that address's next
+login. Nothing blocks a name, so a stranger cannot lock a user out.
+"""
+
+import asyncio
+import hashlib
+import hmac
+import secrets
+import time
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from ipaddress import IPv6Address
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote
+
+from kvraft.api.errors import CallError, invalid
+from kvraft.core.commands import Outcome, Reason
+
+PASSWORD_BYTES: Final = 1_024
+SALT_BYTES: Final = 16
+KEY_BYTES: Final = 32
+QUEUED_HASHES: Final = 32
+"""Maximum number of passwords that wait for the hashing thread."""
+QUEUED_LOGINS: Final = 1_000
+"""Maximum number of logins that wait in the queue of one address."""
+TABLE_ROWS: Final = 4_096
+"""Maximum size of each table of recent logins and failures."""
+FREE_FAILURES: Final = 3
+"""Number of recent failures of a name or an address that cause no delay."""
+DELAYS_S: Final = (0.125, 0.25, 0.5, 1.0)
+"""The delays after further failures. etcdctl waits only 2 s for a login that follows a failure."""
+FORGET_S: Final = 600.0
+"""The failures of a name or an address are forgotten after this long without another failure."""
+
+
+class Cost(NamedTuple):
+    """The parameters of scrypt. They start each salt, so that a later release can raise them."""
+
+    log_n: int = 14
+    r: int = 8
+    p: int = 5
+
+
+COST: Final = Cost()
+"""One hash takes 16 MiB of memory and about a quarter of a second."""
+
+
+class StoredPassword(NamedTuple):
+    """The data that the replicated state holds for a password."""
+
+    salt: bytes
+    digest: bytes
+    """The SHA-256 of the password's key."""
+
+
+def derive_key(password: bytes, salt: bytes) -> bytes:
+    """Return a password's key. The function blocks, but releases the interpreter lock."""
+    log_n, r, p = salt[: len(COST)]
+    return hashlib.scrypt(password, salt=salt, n=1 << log_n, r=r, p=p, dklen=KEY_BYTES)
+
+
+def source_of(caller: str) -> str:
+    """Return a caller's IP address, or its /64 network for IPv6, whose hosts choose addresses."""
+    host = unquote(caller).removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0]
+    with suppress(ValueError):
+        address = IPv6Address(host.strip("[]"))
+        return str(address.ipv4_mapped or address.packed[:8].hex())
+    return host
+
+
+class _Attempt(NamedTuple):
+    source: str
+    name: bytes
+    """A hash of the user name, because a stranger chooses the name's length."""
+    password: bytes
+    stored: StoredPassword
+    key: "asyncio.Future[bytes | None]"
+
+
+class Passwords:
+    """Hashes and verifies the passwords of one node's callers, on one thread."""
+
+    def __init__(self, cost: Cost = COST) -> None:
+        self._cost = cost
+        self._thread = ThreadPoolExecutor(1, "passwords")
+        self._hashing = 0
+        self._secret = secrets.token_bytes(KEY_BYTES)
+        self._nobody = StoredPassword(self._new_salt(), b"")
+        self._keys: dict[bytes, bytes] = {}
+        """The keys of recent successful logins, by the fingerprint of their salt and password."""
+        self._regulars: dict[tuple[str, bytes], None] = {}
+        """The addresses and names of recent successful logins. Each pair has its own queue."""
+        self._failures: dict[str | bytes, tuple[int, float]] = {}
+        """The number of failures and the time of the last one, by address and by name."""
+        self._queues: dict[object, deque[_Attempt]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def hash(self, password: str) -> StoredPassword:
+        """Return the data to store for a new password. Raise CallError if the password is empty or
+        too long, or if too many passwords are waiting.
+        """
+        given, salt = password.encode(), self._new_salt()
+        if not 0 < len(given) <= PASSWORD_BYTES:
+            raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
+        return StoredPassword(salt, hashlib.sha256(await self._derive(given, salt)).digest())
+
+    async def verify(
+        self, caller: str, name: str, password: str, stored: StoredPassword | None, wait_s: float
+    ) -> bytes | None:
+        """Return the key of a correct password, or None for a wrong password.
+
+        `caller` is the client's network address. `stored` is None if the user `name` does not exist
+        or cannot log in, which takes as long as a wrong password. Raises CallError (OVERLOAD) if
+        the password could not be checked within `wait_s` seconds.
+        """
+        attempt = _Attempt(
+            source_of(caller),
+            hashlib.sha256(name.encode()).digest(),
+            password.encode()[: PASSWORD_BYTES + 1],
+            stored or self._nobody,
+            asyncio.get_running_loop().create_future(),
+        )
+        self._enqueue(attempt)
+        try:
+            async with asyncio.timeout(wait_s):
+                return await attempt.key
+        except TimeoutError:
+            raise _overloaded() from None
+
+    def _enqueue(self, attempt: _Attempt) -> None:
+        pair = attempt.source, attempt.name
+        label = pair if pair in self._regulars else attempt.source
+        if (queue := self._queues.get(label)) is None:
+            queue = self._queues[label] = deque()
+            task = asyncio.create_task(self._serve(label, queue))
+            self._tasks.add(task)  # the event loop keeps only weak references to tasks
+            task.add_done_callback(self._tasks.discard)
+        if len(queue) == QUEUED_LOGINS and not (oldest := queue.popleft().key).done():
+            oldest.set_exception(_overloaded())
+        queue.append(attempt)
+
+    async def _serve(self, label: object, queue: deque[_Attempt]) -> None:
+        """Check the logins of one queue, whether or not their callers still wait for the result.
+
+        The newest login is first, so that a user overtakes the waiting guesses of a stranger at
+        the same address.
+        """
+        while queue:
+            if (attempt := queue.pop()).key.done():
+                continue
+            try:
+                key = await self._check(attempt)
+            except Exception as error:  # noqa: BLE001 - `verify` raises it
+                if not attempt.key.done():
+                    attempt.key.set_exception(error)
+            else:
+                if not attempt.key.done():
+                    attempt.key.set_result(key)
+        del self._queues[label]
+
+    async def _check(self, attempt: _Attempt) -> bytes | None:
+        source, name, password, stored, _ = attempt
+        fingerprint = hmac.digest(self._secret, stored.salt + password, "sha256")
+        try:
+            key = self._keys.get(fingerprint) or await self._derive(password, stored.salt)
+        except CallError:  # the error reveals that this is not a remembered password
+            await asyncio.sleep(DELAYS_S[-1])
+            raise
+        if hmac.compare_digest(hashlib.sha256(key).digest(), stored.digest):
+            _remember(self._keys, fingerprint, key)
+            _remember(self._regulars, (source, name), None)
+            return key
+        if (excess := max(self._count(source), self._count(name)) - FREE_FAILURES) > 0:
+            await asyncio.sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
+        return None
+
+    def _count(self, subject: str | bytes) -> int:
+        """Record a failure, and return the number of recent failures."""
+        now = time.monotonic()
+        count, last = self._failures.get(subject, (0, now))
+        count = count + 1 if now - last < FORGET_S else 1
+        _remember(self._failures, subject, (count, now))
+        return count
+
+    async def _derive(self, password: bytes, salt: bytes) -> bytes:
+        if self._hashing > QUEUED_HASHES:
+            raise _overloaded()
+        self._hashing += 1
+        try:
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(self._thread, derive_key, password, salt)
+        finally:
+            self._hashing -= 1
+
+    def _new_salt(self) -> bytes:
+        return bytes(self._cost) + secrets.token_bytes(SALT_BYTES)
+
+
+def _remember(table: dict[Any, Any], key: object, value: object) -> None:
+    """Store a row, and drop the least recently stored row if the table is full."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > TABLE_ROWS:
+        del table[next(iter(table))]
+
+
+def _overloaded() -> CallError:
+    text = "the password was not checked in time, because too many logins are waiting"
+    advice = "retry later, or use a token"
+    return CallError(
+        Reason.OVERLOAD, Outcome.NOT_APPLIED, text, advice=advice, retry_after_ms=1_000
+    )
