@@ -319,6 +319,10 @@ SETTINGS = {each.name: each for each in (
     Setting("peer_tls_optional", SWITCH,
             "Also allow peer connections without TLS, while you switch TLS on or off node by "
             "node."),
+    Setting("audit_log", FILE,
+            "File to which the node appends a JSON line for each access change, refusal, login and "
+            "backup that it handles, or the word stderr. To rotate the file, rename it. Lines that "
+            "cannot be written are dropped and counted.", fallback="off"),
     Setting("state_mib", MEBIBYTES,
             "Soft limit on the total size of keys and values, in MiB. The median of the voters' "
             "values applies, unless the limit state_bytes is set.", default="512"),
@@ -372,6 +376,7 @@ class ServerConfig:
     client_tls_close_expired: bool
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
+    audit_log: Path | None
     state_mib: int
     etcd_progress_ms: int
     http_listen: Address | None
@@ -759,6 +764,7 @@ def _build(settings: Values) -> ServerConfig:
         client_tls_close_expired=_value(settings, "client_tls_close_expired"),
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
+        audit_log=_value(settings, "audit_log"),
         state_mib=_value(settings, "state_mib"),
         etcd_progress_ms=_value(settings, "etcd_progress_ms"),
         http_listen=listeners["http_listen"],

@@ -376,6 +376,11 @@ class Code(Enum):
     """A TLS certificate that the node uses will expire soon."""
     CERTIFICATE_EXPIRED = "{certificate} expired on {date}", "renew it"
     """A TLS certificate that the node uses has expired."""
+    AUDIT_LOG_INCOMPLETE = (
+        "the audit log {path} is missing lines or receives them late ({lines} dropped): {detail}",
+        "check the file and its disk, and the sources of the refusals in the audit log",
+    )
+    """A node cannot write its audit log, or has dropped a line in the last ten minutes."""
 
     def __init__(self, fact: str, advice: str = "") -> None:
         self.fact, self.advice = fact, advice

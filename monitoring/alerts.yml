@@ -326,6 +326,15 @@ groups:
             firewall or TLS.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md
 
+      - alert: KvraftAuditLinesDropped
+        expr: increase(kvraft_audit_lines_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped lines of its audit log."
+          description: >-
+            The node keeps serving, but its audit log is incomplete. `kvraft status` shows the reason.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md
+
       - alert: KvraftCertificateEnds
         expr: kvraft_certificate_expires_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

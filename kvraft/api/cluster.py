@@ -2,11 +2,12 @@
 
 import heapq
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
+from kvraft.api.audit import Audit
 from kvraft.api.calls import Calls, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid
@@ -153,11 +154,12 @@ ROLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
-    """Information about the host for status and metrics: free disk space and certificate expiry."""
+    """The host's part in the API: free disk space, certificate expiry and the audit log."""
 
     free_disk_bytes: Callable[[], int | None] = lambda: None
     certificate_ends: Callable[[], Mapping[str, datetime]] = dict
     """Returns the expiry time of the client and peer certificates."""
+    audit: Audit = field(default_factory=Audit)
 
     def certificate_end_s(self) -> int | None:
         """Return the earliest expiry time of the node's TLS certificates, as Unix time."""

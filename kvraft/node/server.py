@@ -19,6 +19,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from kvraft.api.audit import Audit
 from kvraft.api.cluster import HostStatus
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.limits import service_limits
@@ -43,6 +44,7 @@ from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError
 from kvraft.node.address_monitor import AddressMonitor
+from kvraft.node.audit_output import AuditOutput
 from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node
@@ -143,6 +145,7 @@ class Server:
         self._certificates = CertificateReloader(
             {"client": self._client_tls, "peer": self._peer_tls}
         )
+        self._audit = AuditOutput(config.audit_log, config.name) if config.audit_log else None
         self._timing = Timing()
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
@@ -168,7 +171,9 @@ class Server:
             requests=self._limits,
             limits=replace(limits, etcd_progress_ms=config.etcd_progress_ms),
             host_status=HostStatus(
-                lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
+                lambda: self._replica.admission.free_disk_bytes,
+                self._certificates.ends,
+                Audit(self._audit),
             ),
             etcd=partial(EtcdServices, members=members.directory),
         )
@@ -235,6 +240,7 @@ class Server:
         yield from self._settings.problems()
         yield from self._certificates.problems()
         yield from self._served.problems()
+        yield from self._audit.problems() if self._audit else ()
         replica, unreached = self._replica, self._transport.failures()
         is_cut_off = replica.cut_off_ms() >= CUT_OFF_MS and not replica.quorum_reachable()
         if not replica.machine.cluster_id or not is_cut_off:
@@ -396,6 +402,8 @@ class Server:
         if closing.is_alive():  # exiting is safe, because the pending write was not acknowledged
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
         self._disk.close()
+        if self._audit is not None:
+            self._audit.close(GRACE_S)
         logger.info("stopped")
         if self._disk.directory.facts.metadata.is_removed:
             os._exit(REMOVED_STATUS)

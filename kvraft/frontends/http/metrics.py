@@ -263,6 +263,14 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             ("code",),
         ),
         Metric(
+            "audit_lines_dropped_total",
+            COUNTER,
+            "Lines of the audit log that were lost because its output was full, slow or absent, or "
+            "because of a flood of refusals.",
+            lambda seen: seen.host.audit.dropped,
+            alerts=True,
+        ),
+        Metric(
             "state_hash_mismatch",
             GAUGE,
             "1 if the last `kvraft hash` served by this node found nodes with different states.",

@@ -191,6 +191,11 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "4m",
         "5m",
     ),
+    "KvraftAuditLinesDropped": (
+        {'kvraft_audit_lines_dropped_total{job="kv",instance="a"}': "0x4 1x9"},
+        "4m",
+        "5m",
+    ),
     "KvraftCertificateEnds": (
         gauge("certificate_expires_timestamp_seconds", 14 * DAY + 300, ',use="peer"'),
         "4m",
