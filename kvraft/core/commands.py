@@ -1,4 +1,4 @@
-"""The commands of the replicated log, their binary encoding, and the error reasons.
+"""The commands of the replicated log, and their binary encoding.
 
 A log entry holds a timestamp and a batch of commands. To add a command, define its class and add
 its encoding to `_LAYOUTS`. Then add the class to each union that applies:
@@ -6,19 +6,21 @@ its encoding to `_LAYOUTS`. Then add the class to each union that applies:
 - `Operation`, if it can be part of a transaction.
 - `BareCommand`, if it can be sent without a `Request` wrapper.
 
-The commands of etcd's API are in `etcd_commands`.
+Each command also needs a rule in `authorization`. The commands of etcd's API are in
+`etcd_commands`, and those for users, roles and quotas in `access_commands`.
 """
 
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import field
-from enum import IntEnum, StrEnum
+from enum import IntEnum
 from functools import partial
 from hashlib import blake2b
 from struct import Struct
 from struct import error as struct_error
-from typing import Any, ClassVar, get_args
+from typing import Any, ClassVar, cast, get_args
 
+from kvraft.core.access_commands import ACCESS_LAYOUTS, CALLER, AccessCommand, Caller
 from kvraft.core.conditions import OPERAND, Condition, encode_condition, read_condition
 from kvraft.core.etcd_commands import ETCD_LAYOUTS, EtcdCommand
 from kvraft.core.layouts import (
@@ -26,6 +28,7 @@ from kvraft.core.layouts import (
     BYTES_16,
     BYTES_32,
     FLAG,
+    I64,
     INT64,
     REST,
     TEXT_8,
@@ -47,74 +50,9 @@ from kvraft.core.layouts import (
     value,
 )
 from kvraft.core.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
+from kvraft.core.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
+from kvraft.core.reasons import Reason as Reason  # noqa: PLC0414 - exported
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-
-# -- Error reasons and outcomes
-
-
-class Outcome(StrEnum):
-    """Whether a mutation that returned an error may have been applied."""
-
-    NOT_APPLIED = "NOT_APPLIED"
-    UNKNOWN = "UNKNOWN"
-
-
-class Reason(StrEnum):
-    """Machine-readable error reasons, sent in the `reason` field of gRPC's ErrorInfo."""
-
-    # The request itself is invalid.
-    INVALID = "INVALID"
-    TOO_LARGE = "TOO_LARGE"
-    TTL_OUT_OF_RANGE = "TTL_OUT_OF_RANGE"
-    TOO_MANY_ENTRIES = "TOO_MANY_ENTRIES"
-    DUPLICATE_KEY = "DUPLICATE_KEY"
-    """A transaction of etcd's API could write a key twice."""
-    # Errors that depend on the store's current state.
-    KEY_NOT_FOUND = "KEY_NOT_FOUND"
-    """A put of etcd's API was to keep the value or the lease of a key that does not exist."""
-    LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
-    LEASE_EXISTS = "LEASE_EXISTS"
-    LEASE_FULL = "LEASE_FULL"
-    TOO_MANY_LEASES = "TOO_MANY_LEASES"
-    MEMBER_UNKNOWN = "MEMBER_UNKNOWN"
-    NO_SPACE = "NO_SPACE"
-    OVERLOAD = "OVERLOAD"
-    INVARIANT = "INVARIANT"
-    WRONG_TYPE = "WRONG_TYPE"
-    TOO_MANY_INVARIANTS = "TOO_MANY_INVARIANTS"
-    STALE_FENCE = "STALE_FENCE"
-    FENCE_REQUIRED = "FENCE_REQUIRED"
-    DEADLOCK = "DEADLOCK"
-    ALREADY_HELD = "ALREADY_HELD"
-    UPGRADE_PENDING = "UPGRADE_PENDING"
-    """The request needs a feature that some members' versions do not support."""
-    LOCK_MODE = "LOCK_MODE"
-    """The lock is in use in another mode, or with another capacity."""
-    TOO_MANY_WAITERS = "TOO_MANY_WAITERS"
-    TOO_MANY_LOCKS = "TOO_MANY_LOCKS"
-    TOO_MANY_GUARDS = "TOO_MANY_GUARDS"
-    LOCK_NOT_FOUND = "LOCK_NOT_FOUND"
-    # Errors of sessions and idempotency keys.
-    KEY_REUSED = "KEY_REUSED"
-    TOO_MANY_SESSIONS = "TOO_MANY_SESSIONS"
-    SESSION_EXPIRED = "SESSION_EXPIRED"
-    ABANDONED = "ABANDONED"
-    # The cluster cannot serve the request, or does not know the request's outcome.
-    OTHER_CLUSTER = "OTHER_CLUSTER"
-    """The request is addressed to a different cluster."""
-    NO_QUORUM = "NO_QUORUM"
-    NOT_LEADER = "NOT_LEADER"
-    MEMBER_SILENT = "MEMBER_SILENT"
-    """Leadership cannot be transferred to an unreachable node."""
-    DEADLINE = "DEADLINE"
-    UNKNOWN_RESULT = "UNKNOWN_RESULT"
-    SHUTTING_DOWN = "SHUTTING_DOWN"
-    # Errors of reads at a given revision.
-    COMPACTED = "COMPACTED"
-    FUTURE = "FUTURE"
-    # Errors of the node itself.
-    CORRUPT = "CORRUPT"
-
 
 # -- The actions of an `Update`, applied atomically and in order
 # Each action is a pure function from a key's old value (None if absent) to its new value. An
@@ -561,6 +499,7 @@ Mutation = (
     | GuardPrefix
     | Release
     | EtcdCommand
+    | AccessCommand
 )
 """The commands that can carry a request ID (to deduplicate retries) and fencing tokens."""
 
@@ -595,7 +534,30 @@ BareCommand = (
     | NameCluster
     | Configure
 )
-Command = BareCommand | Request
+
+
+@value
+class As:
+    """A command with its caller. `authorization` states what `apply` checks. Needs version 5.
+
+    Only nodes create this wrapper. Wrap whenever the client has a valid credential, in any mode: a
+    command that is in flight when the mode becomes ON then succeeds. An unwrapped command gets
+    UNAUTHENTICATED instead. No denial is stored or uses up a request ID, so the node may wrap that
+    command and submit it again. A retry finds its stored result with or without the wrapper.
+    """
+
+    caller: Caller
+    command: BareCommand | Request
+    in_node_session: bool = False
+    """Whether the request ID is from one of the node's own sessions, which serve all users."""
+
+
+Command = BareCommand | Request | As
+
+
+def unwrapped(command: Command) -> BareCommand | Request:
+    """Return a command without its caller."""
+    return command.command if isinstance(command, As) else command
 
 
 @value
@@ -604,6 +566,8 @@ class Entry:
 
     stamp_ms: int | None
     commands: tuple[Command, ...]
+    unix_ms: int = 0
+    """The leader's wall-clock time, or 0. It is only displayed, and needs cluster version 5."""
 
 
 # -- Codecs for the parts of commands
@@ -737,11 +701,11 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
     29: CONFIGURATION,
     **ETCD_LAYOUTS,
+    **ACCESS_LAYOUTS,
 }
-_EXTENDED_CONFIGURE = 30
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5} | dict.fromkeys(
-    ETCD_LAYOUTS, 5
-)
+_EXTENDED_CONFIGURE, _AS = 30, 37
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5}
+_SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 
@@ -821,6 +785,13 @@ def _read_extended(reader: Reader) -> Configure:
     return command
 
 
+def _read_as(reader: Reader) -> As:
+    in_node_session, caller = FLAG.read(reader), CALLER.read(reader)
+    if reader.offset < reader.end and reader.data[reader.offset] == _AS:
+        raise CodecError(f"{reader.subject}: a command has two callers")
+    return As(caller, cast("Request", read_command(reader)), in_node_session)
+
+
 _FRAME = Struct("<BBBI")
 _ENCODERS = {
     form.kind: (kind, form.encode)
@@ -832,6 +803,7 @@ _READERS = {
     for of, (kind, _) in _ENCODERS.items()
 } | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
 """The decoder of each command type, and the command's name for error messages."""
+_READERS[_AS] = (_read_as, "caller")
 
 
 _TYPES = {form.kind: kind for kind, form in _LAYOUTS.items()}
@@ -841,6 +813,8 @@ def version_of(command: Command | Operation) -> int:
     """Return the minimum cluster version needed by a command and its nested operations."""
     if isinstance(command, Request):
         return version_of(command.mutation)
+    if isinstance(command, As):
+        return max(_SINCE[_AS], version_of(command.command))
     if isinstance(command, SetLimits):
         return max([_SINCE[26], *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
     if isinstance(command, Configure) and (command.replacements or command.removals):
@@ -863,6 +837,11 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             kind, head, body = _REQUEST, _MAYBE_IDENTITY.encode(identity), asked
             if identity is not None and command.digest is None:
                 command = Request(mutation, condition, identity, fences, _hash(asked).digest())
+        elif isinstance(command, As):
+            caller, in_node_session = command.caller, command.in_node_session
+            body, known = encode_known(command.command)
+            kind, head = _AS, (b"\1" if in_node_session else b"\0") + CALLER.encode(caller)
+            command = As(caller, cast("Request", known), in_node_session)
         elif isinstance(command, Configure) and command.is_extended:
             kind, head, body = _EXTENDED_CONFIGURE, b"", EXTENDED_CONFIGURATION.encode(command)
         else:
@@ -903,19 +882,22 @@ def read_command(reader: Reader) -> Command:
 
 
 # -- Log entry encoding: {version u8, flags u8, timestamp i64, count u32}, then the commands
+# If a flag says so, the wall-clock time (i64) precedes the commands.
 # Malformed input raises only CodecError, or UnknownCommandError if it needs a newer kvraft.
 
 
 ENTRY_VERSION = 2
 """Version of the log entry format. It must also change if the meaning of an entry changes."""
 _HEADER = Struct("<BBqI")
-_STAMPED, _REBINDS = 1, 2  # the other flag bits are reserved for future versions
+_STAMPED, _REBINDS, _DATED = 1, 2, 4  # the other flag bits are reserved for future versions
 
 
 def encode_entry(entry: Entry) -> bytes:
     """Encode an entry. Raises CodecError if a number or length is out of range."""
     commands = [encode_command(command) for command in entry.commands]
-    return assemble_entry(entry.stamp_ms, commands, rebinds=rebinds(entry.commands))
+    return assemble_entry(
+        entry.stamp_ms, commands, rebinds=rebinds(entry.commands), unix_ms=entry.unix_ms
+    )
 
 
 _REBINDING = frozenset({MemberDisk, Configure})
@@ -927,10 +909,12 @@ def rebinds(commands: Iterable[Command]) -> bool:
 
 
 def assemble_entry(
-    stamp_ms: int | None, commands: Sequence[bytes], *, rebinds: bool = False
+    stamp_ms: int | None, commands: Sequence[bytes], *, rebinds: bool = False, unix_ms: int = 0
 ) -> bytes:
     flags = (0 if stamp_ms is None else _STAMPED) | (_REBINDS if rebinds else 0)
-    return b"".join((_HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands)), *commands))
+    flags, date = (flags | _DATED, I64.pack(unix_ms)) if unix_ms else (flags, b"")
+    head = _HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands))
+    return b"".join((head, date, *commands))
 
 
 def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
@@ -947,7 +931,7 @@ def decode_entry(data: bytes) -> Entry:
     """Decode an entry. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
     reader = Reader(data, "entry")
     version, flags, stamp_ms, count = reader.unpack(_HEADER)
-    if version > ENTRY_VERSION or flags > _STAMPED | _REBINDS:
+    if version > ENTRY_VERSION or flags > _STAMPED | _REBINDS | _DATED:
         raise UnknownCommandError(
             f"cannot decode a log entry (version {version}, flags {flags:#04x}): it needs version"
             f" {max(version, ENTRY_VERSION + 1)}, but this node supports at most {ENTRY_VERSION}"
@@ -959,8 +943,11 @@ def decode_entry(data: bytes) -> Entry:
         )
     if stamp_ms and not flags & _STAMPED:
         raise CodecError(f"corrupt log entry: it has timestamp {stamp_ms} but no timestamp flag")
+    unix_ms = reader.number(I64) if flags & _DATED else 0
+    if flags & _DATED and not unix_ms:
+        raise CodecError("corrupt log entry: it has the flag for a wall-clock time, but no time")
     commands = tuple([read_command(reader) for _ in range(count)])
     reader.finish()
     if rebinds(commands) is not bool(flags & _REBINDS):
         raise CodecError(f"corrupt log entry: its flags {flags:#04x} do not match its commands")
-    return Entry(stamp_ms if flags & _STAMPED else None, commands)
+    return Entry(stamp_ms if flags & _STAMPED else None, commands, unix_ms)

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from kvraft.core.commands import REQUEST_HASH_BYTES, KeyRequestId, Reason, RequestId
-from kvraft.core.keyspace import Table
+from kvraft.core.keyspace import Owners, Table
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import (
@@ -43,11 +43,12 @@ exactly representable as a JSON number.
 
 
 class Sessions:
-    __slots__ = ("_due", "get", "next_id", "table")
+    __slots__ = ("_due", "get", "next_id", "owners", "table")
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, SessionRecord] = Table()
         self.get = self.table.get
+        self.owners = Owners()
         self.next_id = next_id
         # Each item packs (used_ms, id) into one int, which needs a third of a tuple's memory.
         self._due: list[int] = []  # a plain list is fast enough for 10,000 sessions
@@ -83,6 +84,7 @@ class Sessions:
 
     def end(self, session_id: int) -> None:
         _, used_ms = self.table.remove(session_id)
+        self.owners.forget(session_id)
         self._forget_use(session_id, used_ms)
 
     def first_idle(self, until_ms: int) -> int | None:
@@ -120,8 +122,10 @@ _SEQUENCE_BITS = 63
 _SEQUENCES_END = 1 << _SEQUENCE_BITS
 
 SequenceRecord = tuple[int, bytes]
-KeyRecord = tuple[bytes, int, int, bytes]
-"""An idempotency key, with its mutation's completion time, revision and encoded result."""
+KeyRecord = tuple[bytes, int, int, bytes, int]
+"""An idempotency key, with its mutation's completion time, revision, encoded result and user ID.
+The user ID is 0 if the request had no user.
+"""
 
 
 class StoredOutcome(NamedTuple):
@@ -166,6 +170,7 @@ class Outcomes:
         "_numbers",
         "_obsolete",
         "_oldest_ms",
+        "_owned",
         "_to_prune",
         "keyed",
         "sequences",
@@ -180,7 +185,8 @@ class Outcomes:
         numeric keys may differ between nodes, but the order does not.
         """
         self.size_bytes = 0
-        self._numbers: dict[bytes, int] = {}
+        self._numbers: dict[bytes, int] = {}  # the idempotency keys without a user
+        self._owned: dict[bytes, dict[int, int]] = {}  # key -> user ID -> number, oldest first
         self._next_number = 1
         self._oldest_ms = 0  # no stored idempotency key is older than this time
         self._obsolete: dict[int, int] = {}  # session ID -> lowest sequence number to keep
@@ -248,16 +254,46 @@ class Outcomes:
 
     # -- results by idempotency key
 
-    def of_key(self, key: bytes) -> StoredOutcome | None:
-        number = self._numbers.get(key)
-        record = None if number is None else self.keyed.get(number)
-        return None if record is None else unpack_outcome(*record[2:])
+    @property
+    def has_users(self) -> bool:
+        """Whether any idempotency key belongs to a user."""
+        return bool(self._owned)
 
-    def add_key(self, key: bytes, completed_ms: int, revision: int, packed: bytes) -> None:
+    def has_key(self, key: bytes, user_id: int) -> bool:
+        return user_id in self._owned.get(key, ()) if user_id else key in self._numbers
+
+    def of_key(
+        self, key: bytes, user_id: int = 0, request_hash: bytes = b""
+    ) -> StoredOutcome | None:
+        """Return the user's result for a key, or else a result that was stored without a user.
+
+        A request without a user may be the retry of any user's request, because access control can
+        be switched off in between. It finds the result with its hash, or else the oldest result.
+        """
+        number = self._numbers.get(key)
+        if key in self._owned and (user_id or number is None):
+            owned = self._owned[key]
+            number = owned.get(user_id, number) if user_id else self._closest(owned, request_hash)
+        record = None if number is None else self.keyed.get(number)
+        return None if record is None else unpack_outcome(record[2], record[3])
+
+    def _closest(self, owned: dict[int, int], request_hash: bytes) -> int:
+        for number in owned.values():
+            record = self.keyed.get(number)
+            if record is not None and record[3].startswith(request_hash):
+                return number
+        return next(iter(owned.values()))
+
+    def add_key(
+        self, key: bytes, completed_ms: int, revision: int, packed: bytes, user_id: int = 0
+    ) -> None:
         """Store the result for a new idempotency key. `completed_ms` must never decrease."""
-        assert key not in self._numbers, key
-        self._numbers[key] = self._next_number
-        self.keyed.put(self._next_number, (key, completed_ms, revision, packed))
+        if user_id:
+            self._owned.setdefault(key, {})[user_id] = self._next_number
+        else:
+            assert key not in self._numbers, key
+            self._numbers[key] = self._next_number
+        self.keyed.put(self._next_number, (key, completed_ms, revision, packed, user_id))
         self._next_number += 1
         self.size_bytes += OUTCOME_BYTES + len(key) + len(packed)
 
@@ -274,8 +310,13 @@ class Outcomes:
                 break
             due.append(number)
         for number in due:
-            key, _, _, packed = self.keyed.remove(number)
-            del self._numbers[key]
+            key, _, _, packed, user_id = self.keyed.remove(number)
+            if not user_id:
+                del self._numbers[key]
+            elif len(self._owned[key]) == 1:
+                del self._owned[key]
+            else:
+                del self._owned[key][user_id]
             self.size_bytes -= OUTCOME_BYTES + len(key) + len(packed)
 
 
@@ -294,11 +335,13 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 class Deduplication:
-    __slots__ = ("outcomes", "sessions")
+    __slots__ = ("outcomes", "sessions", "user_id")
 
     def __init__(self, next_session_id: int = 1, outcomes: Outcomes | None = None) -> None:
         self.sessions = Sessions(next_session_id)
         self.outcomes = Outcomes() if outcomes is None else outcomes
+        self.user_id = 0
+        """The user of the command that is being applied, or 0. It selects the idempotency keys."""
 
     def open(self, now_ms: int, limits: ApplyLimits) -> SessionResult | Refused:
         count = len(self.sessions)
@@ -309,7 +352,7 @@ class Deduplication:
 
     def close(self, session_id: int) -> SessionResult | Refused:
         if self.sessions.get(session_id) is None:
-            return _no_session(session_id)
+            return no_session(session_id)
         self._end(session_id)
         return SessionResult(session_id)
 
@@ -320,7 +363,7 @@ class Deduplication:
 
         If None is returned, there is guaranteed to be room to store the request's result.
         """
-        found = self._look_up(identity, now_ms, limits)
+        found = self._look_up(identity, request_hash, now_ms, limits)
         if found is None or isinstance(found, Refused):
             return found
         if found.result is None:
@@ -345,7 +388,7 @@ class Deduplication:
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
         """Return a request's stored result. If there is none, cancel the request permanently."""
-        found = self._look_up(identity, now_ms, limits)
+        found = self._look_up(identity, b"", now_ms, limits)
         if isinstance(found, Refused):
             return found
         if found is None:
@@ -374,15 +417,15 @@ class Deduplication:
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
-        self, identity: RequestId, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
     ) -> StoredOutcome | Refused | None:
         if isinstance(identity, KeyRequestId):
-            found = self.outcomes.of_key(identity.key)
+            found = self.outcomes.of_key(identity.key, self.user_id, request_hash)
         else:
             session_id, sequence = identity.session_id, identity.sequence
             session = self.sessions.get(session_id)
             if session is None:
-                return _no_session(session_id)
+                return no_session(session_id)
             first_unacked = identity.first_unacked
             if first_unacked > session[0]:
                 self.outcomes.drop_below(session_id, first_unacked)
@@ -399,7 +442,7 @@ class Deduplication:
 
     def _keep(self, identity: RequestId, revision: int, packed: bytes, now_ms: int) -> None:
         if isinstance(identity, KeyRequestId):
-            self.outcomes.add_key(identity.key, now_ms, revision, packed)
+            self.outcomes.add_key(identity.key, now_ms, revision, packed, self.user_id)
         else:
             self.outcomes.add_sequence(identity.session_id, identity.sequence, revision, packed)
 
@@ -408,7 +451,7 @@ class Deduplication:
         self.outcomes.drop_below(session_id)
 
 
-def _no_session(session_id: int) -> Refused:
+def no_session(session_id: int) -> Refused:
     return Refused(Reason.SESSION_EXPIRED, f"session {session_id} does not exist (any more)")
 
 

@@ -283,7 +283,7 @@ class FrozenState:
         for keyed in self._keyed.chunks():
             yield from _joined(
                 KEY_OUTCOME.pack(completed_ms, revision, len(key), len(packed)) + key + packed
-                for _, (key, completed_ms, revision, packed) in keyed
+                for _, (key, completed_ms, revision, packed, _) in keyed
             )
 
     def _invariant_pieces(self) -> Iterator[bytes]:

@@ -67,6 +67,8 @@ class Chunk:
         "revisions",
         "size_bytes",
         "times",
+        "unix_times",
+        "users",
     )
 
     def __init__(self, first: int) -> None:
@@ -74,6 +76,8 @@ class Chunk:
         self.size_bytes = 0
         self.revisions = array("q")
         self.times = array("q")
+        self.unix_times = array("q")
+        self.users: list[str] = []
         self.causes = bytearray()
         self.keys: list[bytes] = []
         self.befores: list[Record | None] = []
@@ -85,11 +89,13 @@ class Chunk:
     def __len__(self) -> int:
         return len(self.keys)
 
-    def append(self, revision: int, time_ms: int, event: Event) -> int:
-        """Append an event and return its estimated memory use."""
-        key, record, before, cause = event
-        self.revisions.append(revision)
+    def append(self, revision: "Revision") -> int:
+        """Append a revision that has one event, and return the event's estimated memory use."""
+        number, time_ms, ((key, record, before, cause),), user, unix_ms = revision
+        self.revisions.append(number)
         self.times.append(time_ms)
+        self.unix_times.append(unix_ms)
+        self.users.append(user)
         self.causes.append(cause)
         self.keys.append(key)
         self.befores.append(before)
@@ -102,12 +108,14 @@ class Chunk:
         self.size_bytes += size
         return size
 
-    def extend(self, revision: int, time_ms: int, events: Sequence[Event]) -> int:
+    def extend(self, revision: "Revision", events: Sequence[Event]) -> int:
         """Append events of one revision and return their estimated memory use."""
         keys, records, befores, causes = zip(*events, strict=True)
         assert all(map(is_not, records, befores)), "no event: absent before and after"
-        self.revisions.extend(array("q", (revision,)) * len(keys))
-        self.times.extend(array("q", (time_ms,)) * len(keys))
+        self.revisions.extend(array("q", (revision.revision,)) * len(keys))
+        self.times.extend(array("q", (revision.time_ms,)) * len(keys))
+        self.unix_times.extend(array("q", (revision.unix_ms,)) * len(keys))
+        self.users += [revision.user] * len(keys)
         self.causes += bytes(causes)
         self.keys += keys
         self.befores += befores
@@ -209,6 +217,10 @@ class Revision(NamedTuple):
     revision: int
     time_ms: int
     events: tuple[Event, ...]
+    user: str = ""
+    """The user whose command made the changes. Empty for an expiry, or if the user is unknown."""
+    unix_ms: int = 0
+    """The leader's wall-clock time, which can jump either way; 0 below cluster version 5."""
 
 
 class Moment(NamedTuple):
@@ -233,6 +245,7 @@ class History:
         "_chunks",
         "_end",
         "_first",
+        "attributed",
         "compacted_revision",
         "count",
         "discarded",
@@ -245,6 +258,8 @@ class History:
         """The oldest revision that can be read. All events after it are retained."""
         self.floor = NO_FLOOR
         """The revision of the last `Compact` command. Only etcd's API obeys it."""
+        self.attributed = 0
+        """The newest revision whose events have a user or a wall-clock time, or 0."""
         self.count = 0
         """Number of revisions with events."""
         self.size_bytes = 0
@@ -261,34 +276,37 @@ class History:
 
     def append(self, revision: Revision) -> None:
         """Append the newest revision, unless it has no events."""
-        number, time_ms, events = revision
+        number, _, events, user, unix_ms = revision
         count = len(events)
         if not count:
             return
         self.count += 1
+        if unix_ms or user:
+            self.attributed = number
         if count == 1:
             # Checked here, not in `Chunk.append`, which also gets incomplete events from snapshots.
             assert events[0].record is not events[0].before, "no event: absent before and after"
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
             chunk = chunks[-1] if has_room else self._open_chunk()
-            self.size_bytes += chunk.append(number, time_ms, events[0])
+            self.size_bytes += chunk.append(revision)
             self._end += 1
         else:
             for start in range(0, count, HISTORY_EXTEND_EVENTS):
                 piece = events[start : start + HISTORY_EXTEND_EVENTS]
-                self.size_bytes += self._open_chunk().extend(number, time_ms, piece)
+                self.size_bytes += self._open_chunk().extend(revision, piece)
                 self._end += len(piece)
         self._appended += count
 
-    def load(
-        self, revision: int, time_ms: int, event: Event, latest: tuple[Chunk, int] | None
-    ) -> tuple[Chunk, int]:
-        """Append an event loaded from a snapshot, and return its chunk and offset.
+    def load(self, part: Revision, latest: tuple[Chunk, int] | None) -> tuple[Chunk, int]:
+        """Append one event of a revision from a snapshot, and return its chunk and offset.
 
         Snapshots omit an event's new value. It is filled in here for the key's previous event,
         located at `latest`, by copying the old value of this event.
         """
+        revision, time_ms, (event,), user, unix_ms = part
+        if unix_ms or user:
+            self.attributed = revision
         if latest is not None:
             chunk, offset = latest
             event = event._replace(key=chunk.keys[offset])  # reuse the key object to save memory
@@ -299,7 +317,7 @@ class History:
         if not self._chunks or self._chunks[-1].revisions[-1] != revision:
             self.count += 1
         chunk = self._open_chunk()
-        self.size_bytes += chunk.append(revision, time_ms, event)
+        self.size_bytes += chunk.append(Revision(revision, time_ms, (event,), user, unix_ms))
         self._end += 1
         return chunk, len(chunk) - 1
 
@@ -378,9 +396,12 @@ class History:
         for number, group in groupby(all_events, key=itemgetter(0)):
             if len(found) == limit or (events is not None and seen >= events):
                 break
-            (_, time_ms, first), *others = group
-            found.append(Revision(number, time_ms, (first, *(event for _, _, event in others))))
-            seen += 1 + len(others)
+            places = list(group)
+            _, chunk, at = places[0]
+            changes = tuple([each.event(offset) for _, each, offset in places])
+            user, unix_ms = chunk.users[at], chunk.unix_times[at]
+            found.append(Revision(number, chunk.times[at], changes, user, unix_ms))
+            seen += len(changes)
         return found
 
     def since(self, moment: Moment, count: int) -> tuple[Iterator[Replacement], int | None]:
@@ -401,10 +422,10 @@ class History:
             pieces.append(zip(*columns, strict=True))
         return chain.from_iterable(pieces), last
 
-    def _events_from(self, position: int) -> Iterator[tuple[int, int, Event]]:
+    def _events_from(self, position: int) -> Iterator[tuple[int, Chunk, int]]:
         for chunk in islice(self._chunks, max(0, self._index_of(position)), None):
             for offset in range(max(0, position - chunk.first), len(chunk)):
-                yield chunk.revisions[offset], chunk.times[offset], chunk.event(offset)
+                yield chunk.revisions[offset], chunk, offset
 
     def _position_behind(self, revision: int) -> int:
         index = bisect_right(self._chunks, revision, key=_first_revision) - 1

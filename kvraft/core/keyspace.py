@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 from sortedcontainers import SortedList, SortedSet
 
 from kvraft.core.limits import TABLE_CHUNK_RECORDS
+from kvraft.core.prefixes import prefix_end as prefix_end  # noqa: PLC0414 - exported
 from kvraft.core.results import KeyValue, Page
 
 # -- A sorted table with frozen views
@@ -163,6 +164,19 @@ class TableView(Generic[K, V]):
         return islice(behind, TABLE_CHUNK_RECORDS)
 
 
+class Owners(Table[int, tuple[int, int]]):
+    """The owners of leases, sessions or lock requests: a user ID and a credential ID, by ID.
+
+    Only lock requests record the credential. An item that was made without a user has no record.
+    """
+
+    __slots__ = ()
+
+    def forget(self, item_id: int) -> None:
+        if item_id in self._records:
+            self.remove(item_id)
+
+
 # -- The store's keys
 # Each key is stored in memory only once: records do not contain their key, and overwriting a value
 # keeps the existing key object.
@@ -175,12 +189,6 @@ Record = tuple[bytes, int, int, int, int]
 def lease_of(record: Record | None) -> int:
     """Return a record's lease ID, or 0 if the key is absent or has no lease."""
     return 0 if record is None else record[4]
-
-
-def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the exclusive end of the key range that a prefix covers, or None if unbounded."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
 class Keyspace(Table[bytes, Record]):

@@ -7,12 +7,12 @@ The expiry queue holds exactly one item per live lease, so leases expire in the 
 node, whether the node built its state from the log or from a snapshot.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from sortedcontainers import SortedDict, SortedList
 
 from kvraft.core.commands import Reason
-from kvraft.core.keyspace import Table
+from kvraft.core.keyspace import Owners, Table
 from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, ApplyLimits
 from kvraft.core.results import Refused
 
@@ -28,10 +28,20 @@ _OWN_IDS_END = 1 << 48
 
 
 class Leases:
-    __slots__ = ("_attached", "_due", "_etcd_ttls", "_ttls", "granted_count", "next_id", "table")
+    __slots__ = (
+        "_attached",
+        "_due",
+        "_etcd_ttls",
+        "_ttls",
+        "granted_count",
+        "next_id",
+        "owners",
+        "table",
+    )
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LeaseRecord] = Table()
+        self.owners = Owners()
         self.granted_count = 0
         self.next_id = next_id
         self._attached: dict[int, set[bytes]] = {}
@@ -58,8 +68,12 @@ class Leases:
 
     def keys_of(self, lease_id: int) -> list[bytes]:
         """Return the sorted keys of a live lease."""
+        return sorted(self.attached(lease_id))
+
+    def attached(self, lease_id: int) -> Collection[bytes]:
+        """Return the keys of a live lease in no particular order, without copying them."""
         key = self.live(lease_id)[2]
-        return sorted(self._attached.get(lease_id, ())) if key is None else [key]
+        return self._attached.get(lease_id, ()) if key is None else (key,)
 
     def key_count(self, lease_id: int) -> int:
         return 1 if self.is_implicit(lease_id) else len(self._attached.get(lease_id, ()))
@@ -129,6 +143,7 @@ class Leases:
         if key is not None:
             return [key]
         self.granted_count -= 1
+        self.owners.forget(lease_id)
         return sorted(self._attached.pop(lease_id, ()))
 
     def attach(self, lease_id: int, key: bytes) -> None:

@@ -321,3 +321,24 @@ class Amounts(NamedTuple):
     events: int
     history_bytes: int
     """Estimated memory of the change history, counting each event's old and new value."""
+
+
+# -- Bounds of access control. Every replica enforces them, so a change needs a new cluster version.
+
+
+USERS = 1_000
+ROLES = 200
+ROLES_PER_USER = 32
+CREDENTIALS_PER_USER = 64
+"""Maximum number of a user's tokens, certificate names and password together."""
+GRANTS_PER_ROLE = 256
+ROLE_BYTES = 64 << 10
+"""Maximum total size of the range bounds in one role."""
+USER_NAME_BYTES = 128
+"""Maximum length of the name of a user or role, and of a token's label."""
+CERTIFICATE_NAME_BYTES = 512
+AUTHORIZED_LEASE_KEYS = 20_000
+"""Number of keys and locks on other users' leases that the check of one command may examine."""
+QUOTAS = 1_000
+QUOTA_COUNTED_KEYS = 10_000
+"""Number of keys that one log entry measures for new quotas (about 3 ms)."""

@@ -10,8 +10,8 @@ from typing import NamedTuple, TypeVar
 
 from sortedcontainers import SortedList
 
-from kvraft.core.commands import NAMES, Fence, LockMode, Reason
-from kvraft.core.keyspace import Table
+from kvraft.core.commands import NAMES, Fence, LockMode, Reason, Release
+from kvraft.core.keyspace import Owners, Table
 from kvraft.core.layouts import BYTES_8, I64, U8, Reader, optional_number, refused, sized
 from kvraft.core.limits import PLACE_ENTRIES, ApplyLimits
 from kvraft.core.results import (
@@ -143,11 +143,14 @@ class LockRequests:
         "entry_count",
         "locks",
         "next_id",
+        "owners",
         "table",
     )
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LockRequest] = Table()
+        self.owners = Owners()
+        """The users of the requests. They are unrelated to `LockRequest.owner`."""
         self.next_id = next_id
         self.locks: dict[bytes, Lock] = {}
         """The locks that have holders or waiters, by name."""
@@ -182,6 +185,12 @@ class LockRequests:
         """Return the ID of the lock request that holds this fencing token, or None."""
         lock = self.locks.get(fence.lock)
         return None if lock is None else lock.holders.get(fence.token)
+
+    def released_by(self, command: Release) -> int | None:
+        """Return the ID of the active lock request that a release names, or None."""
+        if command.key is not None:
+            return self._by_key.get(command.key)
+        return None if command.fence is None else self.holder(command.fence)
 
     def tokens_of(self, name: bytes, limit: int) -> tuple[int, ...]:
         """Return the fencing tokens of a lock's first `limit` holders."""
@@ -281,6 +290,7 @@ class LockRequests:
     def remove(self, request_id: int) -> LockRequest:
         record = self.table.remove(request_id)
         self._unschedule(request_id, record)
+        self.owners.forget(request_id)
         del self._by_key[record.key]
         self.entry_count -= len(record.names)
         _discard(self._of_lease, record.lease_id, request_id)

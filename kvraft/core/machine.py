@@ -2,21 +2,26 @@
 
 It performs no I/O, and takes the time from each entry's timestamp. For each entry, it advances
 cluster time, removes old records and expires leases and lock requests. It then executes the
-commands in order: it looks up the request ID, evaluates the condition, applies the mutation and
-stores the result. A user error is returned as `Refused`; an exception is a bug and stops the node.
+commands in order: it checks the caller's rights, looks up the request ID, evaluates the condition,
+applies the mutation and stores the result. A user error is returned as `Refused`; an exception is a
+bug and stops the node.
 """
 
 from collections.abc import Mapping
 from itertools import islice
 from typing import assert_never
 
+from kvraft.core import concealment
+from kvraft.core.access import AuditRecord
+from kvraft.core.access_changes import change_access
+from kvraft.core.access_commands import ANONYMOUS, NODE, AccessCommand, Caller, Mode, SetQuota, Verb
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
+    As,
     Attach,
     BareCommand,
     Bootstrap,
-    Command,
     Configure,
     Confirm,
     Entry,
@@ -40,6 +45,7 @@ from kvraft.core.commands import (
     SetLimits,
     Upgrade,
     request_hash,
+    unwrapped,
 )
 from kvraft.core.deduplication import named
 from kvraft.core.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn, EtcdWrite
@@ -59,6 +65,7 @@ from kvraft.core.locks import (
     request_state,
 )
 from kvraft.core.results import (
+    AccessResult,
     AcquireResult,
     AttachResult,
     Ending,
@@ -73,19 +80,30 @@ from kvraft.core.results import (
     NameResult,
     Refused,
     ReleaseResult,
+    Resolved,
     Result,
     RevokeResult,
+    SessionResult,
     UpgradeResult,
     bounded_unmet,
 )
+from kvraft.core.rights import Denial, Rights
 from kvraft.core.state import State
 from kvraft.core.validation import invalid, shown
-from kvraft.core.versions import HELD, keeps_limits, keeps_numbers
+from kvraft.core.versions import ACCESS_SINCE, HELD, keeps_limits, keeps_numbers
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
 
 _OtherMutation = (
-    LeaseGrant | EtcdLeaseGrant | LeaseRevoke | SetInvariant | GuardPrefix | Release | Compact
+    LeaseGrant
+    | EtcdLeaseGrant
+    | LeaseRevoke
+    | SetInvariant
+    | GuardPrefix
+    | Release
+    | Compact
+    | AccessCommand
 )
+_OFF, _ON = Mode.OFF, Mode.ON
 
 
 class StateMachine(State):
@@ -106,6 +124,8 @@ class StateMachine(State):
         begun_at = self.revision
         self.changes = []
         self.lock_changes = []
+        self.audit, self.rights_changed = [], False
+        self._unix_ms = entry.unix_ms if self.version >= ACCESS_SINCE else 0
         count = len(entry.commands)
         self._deduplication.age_out(self.cluster_time_ms, self.limits, count)
         self._ended.age_out(self.cluster_time_ms, self.limits.expiries_per_entry + 2 * count)
@@ -113,16 +133,29 @@ class StateMachine(State):
         self._expire()
         results: list[Result] = []
         self.revisions = revisions = []
+        access, has_callers = self.access, False
         try:
             for command in entry.commands:
-                if isinstance(command, Request):  # the hot path
+                if access.mode is _OFF and isinstance(command, Request):  # the hot path
                     results.append(self._request(command))
+                elif isinstance(command, As):
+                    results.append(self._as(command))
+                    has_callers = True
+                elif access.mode is not _OFF:
+                    results.append(self._without_caller(command))
                 else:
-                    results.append(self._execute(command))
+                    results.append(self._execute(command))  # type: ignore[arg-type]  # not a Request
                 revisions.append(self.revision)
         except Exception as error:
-            error.add_note(f"in {_described(command)}")
+            error.add_note(f"in {_described(unwrapped(command))}")
             raise
+        self.commands = (
+            [each.command if each.__class__ is As else each for each in entry.commands]  # type: ignore[misc]
+            if has_callers
+            else entry.commands  # type: ignore[assignment]
+        )
+        if self._quotas.counting:
+            self._quotas.count_some(self._keyspace)
         if self._unsettled:
             self._park_grants()
         self.version = self._next_version
@@ -166,6 +199,108 @@ class StateMachine(State):
                 return self._name_cluster(command)
             case _:
                 assert_never(command)
+
+    # -- callers
+
+    def _without_caller(self, command: BareCommand | Request) -> Result:
+        denial = self._authorizer.denial(command)
+        if denial is not None and self._enforce(denial, command):
+            return denial.refused
+        return self._request(command) if isinstance(command, Request) else self._execute(command)
+
+    def _as(self, wrapper: As) -> Result:
+        command, check = wrapper.command, self._authorizer
+        denial = check.denial(wrapper)
+        rights = check.rights if check.session_owner else None
+        self._caller = wrapper.caller
+        try:
+            if denial is None:
+                for owners, item_id, owner in check.claims:
+                    owners.put(item_id, owner)
+            elif self._enforce(denial, command):
+                return denial.refused
+            if rights is not None:
+                self._user, self._deduplication.user_id = rights.user, rights.user_id
+                if check.is_blind and self.access.mode is _ON:
+                    self._blind = rights
+            result = (
+                self._request(command)
+                if isinstance(command, Request)
+                else self._bare(command, rights)
+            )
+            if self._blind is not None:
+                return concealment.of_blind_write(result, self._blind)
+            return result
+        finally:
+            self._caller, self._user, self._blind = ANONYMOUS, "", None
+            self._deduplication.user_id = 0
+
+    def _bare(self, command: BareCommand, rights: Rights | None) -> Result:
+        """Execute a wrapped command that is not a `Request`."""
+        if isinstance(command, Configure | MemberDisk):
+            return invalid("a change of members cannot have a caller in the log")
+        result = self._execute(command)
+        if rights is None:
+            return result
+        if isinstance(command, SessionOpen) and isinstance(result, SessionResult):
+            owner = (self._authorizer.session_owner, 0)
+            self._deduplication.sessions.owners.put(result.session_id, owner)
+        elif self.access.mode is _ON and self._caller != NODE:
+            if isinstance(result, Resolved):
+                return concealment.of_outcome(result, rights)
+            if isinstance(result, Refused) and result.reason is Reason.DEADLOCK:
+                return concealment.of_deadlock(result, rights)
+        return result
+
+    def _enforce(self, denial: Denial, command: BareCommand | Request) -> bool:
+        """Report a denial unless the mode is OFF, and return whether the command is refused."""
+        mode = self.access.mode
+        if mode is not _OFF:
+            bare = command.mutation if isinstance(command, Request) else command
+            record = AuditRecord(len(self.revisions), self._caller, bare, denial.refused)
+            self.audit.append(
+                record._replace(is_denial=True, is_dry_run=mode is not _ON, need=denial.need)
+            )
+        return mode is _ON
+
+    def _change_access(self, command: AccessCommand) -> AccessResult | Refused:
+        access, before = self.access, self.access.revision
+        if isinstance(command, SetQuota):
+            refused = self._quotas.replace(command, self._keyspace, self.limits)
+            result = refused or AccessResult(before)
+        else:
+            result = change_access(access, command, self._caller, self._unix_ms)
+        self.rights_changed |= access.revision != before
+        refused = result if isinstance(result, Refused) else None
+        self.audit.append(AuditRecord(len(self.revisions), self._caller, command, refused))
+        return result
+
+    def _own_lease(self, lease_id: int) -> None:
+        if self._user:
+            self._leases.owners.put(lease_id, (self._deduplication.user_id, 0))
+
+    def _is_revoked(self, request_id: int, record: LockRequest) -> bool:
+        """Return whether a lock request's credential has lost the right. Call only in mode ON."""
+        owner = self._lock_requests.owners.get(request_id)
+        if owner is None:
+            return False
+        rights = self.access.rights(Caller("", owner[1]))
+        return rights is None or not rights.allows_keys(Verb.LOCK, record.names)
+
+    def _keep_unconfirmed(self, overdue: list[int]) -> list[int]:
+        """Confirm the grants whose clients may be unable to, and return the other lock requests.
+
+        Such a client may be using the lock, and relies on its lease.
+        """
+        requests, others = self._lock_requests, []
+        for request_id in overdue:
+            record = requests.live(request_id)
+            has_no_user = requests.owners.get(request_id) is None
+            if record.tokens and (has_no_user or self._is_revoked(request_id, record)):
+                self._confirm_request(request_id)
+            else:
+                others.append(request_id)
+        return others
 
     # -- requests
 
@@ -224,7 +359,12 @@ class StateMachine(State):
             result = plan_etcd(plan, mutation, self._history)
         else:
             return self._mutate_others(mutation)
-        if plan.steps and not isinstance(result, Refused):
+        if isinstance(result, Refused):
+            # An outcome query of the node passes the stored error on to the caller.
+            return concealment.of_blind_write(result, self._blind) if self._blind else result
+        if plan.steps:
+            if self._quotas.by_prefix and (refused := self._quotas.refuse(plan.steps)):
+                return refused
             self._commit(plan)
         return result
 
@@ -239,6 +379,8 @@ class StateMachine(State):
         return result
 
     def _mutate_others(self, mutation: _OtherMutation) -> Result:  # noqa: PLR0911 - one line for each command
+        if isinstance(mutation, AccessCommand):
+            return self._change_access(mutation)
         match mutation:
             case LeaseGrant():
                 return self._grant_lease(mutation)
@@ -303,7 +445,11 @@ class StateMachine(State):
     def _end_revision(self, revision: int, events: list[Event]) -> None:
         self.revision = revision
         if events:
-            done = Revision(revision, self.cluster_time_ms, tuple(events))
+            done = Revision(
+                revision, self.cluster_time_ms, tuple(events), self._user, self._unix_ms
+            )
+            if self._quotas.by_prefix:
+                self._quotas.account(events)
             self._history.append(done)
             self.changes.append(done)
 
@@ -371,6 +517,9 @@ class StateMachine(State):
             outcomes.keyed,
             self._lock_requests.table,
             self._ended.table,
+            self._leases.owners,
+            self._lock_requests.owners,
+            self._deduplication.sessions.owners,
         ):
             if each.discarded:
                 each.discard(budget)
@@ -425,6 +574,10 @@ class StateMachine(State):
             )
             if ending or not heads_all(lock_requests, request_id, record, self.limits):
                 return
+            if self.access.mode is _ON and self._is_revoked(request_id, record):
+                late = record._replace(wait_deadline_ms=self.cluster_time_ms)
+                lock_requests.replace(request_id, late)
+                return
             self._grants_left -= len(record.names)
             held = self._with_tokens(record)
             lock_requests.grant(request_id, held)
@@ -446,7 +599,9 @@ class StateMachine(State):
         record = self._lock_requests.table.get(request_id)
         if record is None:
             return False
-        if not record.tokens:
+        if not (
+            record.tokens or (self.access.mode is _ON and self._is_revoked(request_id, record))
+        ):
             until_ms = self.cluster_time_ms + self.limits.attach_ms
             self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=until_ms))
         return True
@@ -510,6 +665,8 @@ class StateMachine(State):
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
             return
         leases, lock_requests = self._due()
+        if self.access.mode is _ON:
+            lock_requests = self._keep_unconfirmed(lock_requests)
         if not leases and not lock_requests:
             self._resume_grants()
             return
@@ -590,6 +747,7 @@ class StateMachine(State):
         lease_id = self._leases.choose_id() if command.lease_id is None else command.lease_id
         self._leases.reserve_id(lease_id)
         self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
+        self._own_lease(lease_id)
         self.revision += 1
         return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
 
@@ -601,6 +759,7 @@ class StateMachine(State):
         lease_id = command.lease_id or leases.choose_etcd_id(self.cluster_id)
         leases.reserve_id(lease_id)
         leases.add(lease_id, ttl_ms, self.cluster_time_ms + ttl_ms, is_etcd=True)
+        self._own_lease(lease_id)
         return LeaseResult(lease_id, ttl_ms, ttl_ms)
 
     def _renew_lease(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
@@ -707,11 +866,15 @@ class StateMachine(State):
             return record
         lease_id = self._leases.choose_id()
         self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
+        self._own_lease(lease_id)
         return record._replace(lease_id=lease_id)
 
     def _enter(self, record: LockRequest, kind: LockRequestState) -> AcquireResult:
         request_id = self._lock_requests.choose_id()
         self._lock_requests.add(request_id, record)
+        if self._user:
+            owner = (self._deduplication.user_id, self._caller.credential)
+            self._lock_requests.owners.put(request_id, owner)
         self._note(kind, request_id, record, record.since_ms)
         self._end_revision(self.revision + 1, [])
         return request_state(self._lock_requests, request_id)
@@ -791,15 +954,11 @@ class StateMachine(State):
     # -- releasing
 
     def _release(self, command: Release) -> ReleaseResult | Refused:
-        request_id: int | None = None
-        if command.key is not None:
-            request_id = self._lock_requests.id_of(command.key)
-            if request_id is None:
-                return self._release_absent(command.key)
-        elif command.fence is not None:
-            request_id = self._lock_requests.holder(command.fence)
+        request_id = self._lock_requests.released_by(command)
         if request_id is None:
-            return ReleaseResult(False)
+            return (
+                ReleaseResult(False) if command.key is None else self._release_absent(command.key)
+            )
         if (
             command.unless_confirmed
             and self._lock_requests.live(request_id).attach_deadline_ms is None
@@ -821,7 +980,7 @@ class StateMachine(State):
         return ReleaseResult(False)
 
 
-def _described(command: Command) -> str:
+def _described(command: BareCommand | Request) -> str:
     kind = type(command.mutation if isinstance(command, Request) else command).__name__
     identity = command.identity if isinstance(command, Request | Resolve) else None
     return kind if identity is None else f"{kind} with {named(identity)}"

@@ -137,6 +137,16 @@ class InvariantResult:
 
 
 @value
+class AccessResult:
+    """The result of an `AccessCommand`."""
+
+    access_revision: int
+    """`Access.revision` after the command. A command that changes nothing does not raise it."""
+    token_id: int = 0
+    """The ID of the token that `AddToken` added."""
+
+
+@value
 class SessionResult:
     session_id: int
 
@@ -297,6 +307,7 @@ Result = (
     | EtcdResult
     | Unmet
     | InvariantResult
+    | AccessResult
     | SessionResult
     | Resolved
     | Replayed
@@ -484,6 +495,7 @@ _KEPT: dict[int, Form[Any]] = {
     19: layout(ReleaseResult, released=FLAG),
     21: layout(GuardResult, prefix=BYTES_16),
     25: layout(EtcdResult, revision=INT64, changed=UINT32, outcomes=many(U16, UINT32)),
+    26: layout(AccessResult, access_revision=INT64, token_id=INT64),
 }
 """Result types of mutations, which are stored so that a retry gets the same result."""
 _READS: dict[int, Form[Any]] = {

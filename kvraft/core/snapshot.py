@@ -45,7 +45,7 @@ from kvraft.core.frozen import (
     Section,
     state_hash,
 )
-from kvraft.core.history import Cause, Chunk, Event, History
+from kvraft.core.history import Cause, Chunk, Event, History, Revision
 from kvraft.core.keyspace import Keyspace, Record
 from kvraft.core.layouts import (
     I64,
@@ -211,7 +211,7 @@ class LoadedHistory:
             )
         self._count(revision, before, live, 1)
         event = Event(key, live, before, Cause(cause))
-        self._latest[key] = self.history.load(revision, time_ms, event, latest)
+        self._latest[key] = self.history.load(Revision(revision, time_ms, (event,)), latest)
 
     def load_floor(self, floor: int) -> None:
         if not 0 <= floor <= self._counters.revision:

@@ -4,7 +4,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Self
 
+from kvraft.core.access import Access, AuditRecord
+from kvraft.core.access_commands import ANONYMOUS
+from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import (
+    BareCommand,
+    Command,
     Configure,
     Fence,
     GuardPrefix,
@@ -12,6 +17,7 @@ from kvraft.core.commands import (
     Member,
     Peer,
     Release,
+    Request,
     SetInvariant,
 )
 from kvraft.core.deduplication import Deduplication
@@ -33,6 +39,7 @@ from kvraft.core.locks import (
     pending_locks,
     request_state,
 )
+from kvraft.core.quotas import Quota, Quotas
 from kvraft.core.results import (
     AcquireResult,
     Ending,
@@ -43,6 +50,7 @@ from kvraft.core.results import (
     Page,
     Refused,
 )
+from kvraft.core.rights import Denial, Rights
 from kvraft.core.versions import FIRST_VERSION
 
 EMPTY_REVISION = 1
@@ -51,6 +59,9 @@ EMPTY_REVISION = 1
 
 class State:
     __slots__ = (
+        "_authorizer",
+        "_blind",
+        "_caller",
         "_configuration",
         "_deduplication",
         "_ended",
@@ -65,17 +76,24 @@ class State:
         "_lock_requests",
         "_members",
         "_next_version",
+        "_quotas",
+        "_unix_ms",
         "_unsettled",
+        "_user",
+        "access",
+        "audit",
         "changes",
         "cluster_id",
         "cluster_name",
         "cluster_time_ms",
+        "commands",
         "index",
         "limits",
         "lock_changes",
         "next_token",
         "revision",
         "revisions",
+        "rights_changed",
         "version",
     )
 
@@ -97,6 +115,8 @@ class State:
         ended: EndedLockRequests | None = None,
         guards: Sequence[GuardPrefix] = (),
         version: int = FIRST_VERSION,
+        access: Access | None = None,
+        quotas: Sequence[Quota] = (),
     ) -> None:
         """Create an empty state, or assemble a state from the parts of a snapshot."""
         counters = counters or Counters(0, EMPTY_REVISION, 0, 1, 1, 1, EMPTY_REVISION, 1)
@@ -130,6 +150,42 @@ class State:
         self._ending_leases: set[int] = set()
         """IDs of the leases that expire in the log entry being applied; empty between entries."""
         self._ending_requests: frozenset[int] = frozenset()
+        self._quotas = Quotas(quotas)
+        self._init_access(access or Access())
+
+    def _init_access(self, access: Access) -> None:
+        self.access = access
+        """Users, roles and the mode, with the checks for reads and watches."""
+        self.rights_changed = False
+        """Whether the last entry changed a user, a role, a credential or the mode."""
+        self.audit: list[AuditRecord] = []
+        """The denials and the access commands of the last entry."""
+        self.commands: Sequence[BareCommand | Request] = ()
+        """The commands of the last entry, without `As`."""
+        sessions = self._deduplication.sessions
+        self._authorizer = Authorizer(access, self._leases, sessions, self._lock_requests)
+        self._unix_ms = 0
+        # The rest describes the command that is being applied.
+        self._caller, self._user = ANONYMOUS, ""
+        self._blind: Rights | None = None
+        """The caller's rights, if the command writes keys that the caller may not read."""
+
+    # -- access control and quotas
+
+    def denial(self, command: Command) -> Denial | None:
+        """Return why the mode ON would refuse a command now, or None. The expiry is not checked.
+
+        Use this for `Configure`, and for read-only transactions that do not go through the log.
+        """
+        return self._authorizer.denial(command)
+
+    def lease_owner(self, lease_id: int) -> int:
+        """Return the `user_id` of a lease's owner, or 0 if it has none."""
+        return (self._leases.owners.get(lease_id) or (0, 0))[0]
+
+    def quotas(self) -> Sequence[Quota]:
+        """Return all quotas with their use, sorted by prefix."""
+        return self._quotas.rows()
 
     # -- reading
 
@@ -326,8 +382,8 @@ class State:
         return LeaseDescription(lease_id, ttl_ms, remaining_ms, keys, count)
 
     def next_deadline_ms(self) -> int | None:
-        """Return the cluster time of the next lease or lock expiry or pending grant, or None."""
-        if self._unsettled:
+        """Return the cluster time of the next expiry or postponed work, or None."""
+        if self._unsettled or self._quotas.counting:
             return self.cluster_time_ms
         of_leases, of_requests = (
             self._leases.next_deadline_ms(),
@@ -390,12 +446,7 @@ class State:
         """Return the number of keys and locks attached to the lease that a command would affect."""
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
-        if command.key is not None:
-            request_id = self._lock_requests.id_of(command.key)
-        else:
-            request_id = (
-                None if command.fence is None else self._lock_requests.holder(command.fence)
-            )
+        request_id = self._lock_requests.released_by(command)
         if request_id is None:
             return 0
         return self._lease_extent(self._lock_requests.live(request_id).lease_id)
@@ -454,6 +505,8 @@ class State:
             deduplication=self._deduplication.successor(leap),
             invariants=self._invariants.rows(),
             ended=self._ended,
+            access=self.access,
+            quotas=self._quotas.rows(),
             guards=self._guards.rows(),
         )
 

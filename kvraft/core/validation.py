@@ -7,10 +7,13 @@ Its texts become part of the replicated state, so they must not change.
 from math import isfinite
 from typing import assert_never
 
+from kvraft.core.access_commands import AccessCommand
+from kvraft.core.access_validation import access_refusal
 from kvraft.core.commands import (
     Acquire,
     Action,
     ActionKind,
+    As,
     Attach,
     Bootstrap,
     Command,
@@ -696,6 +699,8 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
     """Return an error if a command is invalid, or None."""
     if isinstance(command, Request):  # the hot path
         return _request(command, limits)
+    if isinstance(command, As):
+        return validate(command.command, limits)
     if isinstance(command, Mutation):
         return _mutation(command, limits, 0)
     match command:
@@ -729,7 +734,7 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             assert_never(command)
 
 
-def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:  # noqa: PLR0911 - one line for each command
+def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:  # noqa: C901, PLR0911 - one line for each command
     if isinstance(command, Put) and is_plain(command, limits, extra):
         return None
     if isinstance(command, CompareAndSet):
@@ -738,6 +743,8 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
             return _expect(expect, limits)
     if isinstance(command, EtcdCommand):
         return etcd_refusal(command, limits, extra)
+    if isinstance(command, AccessCommand):
+        return access_refusal(command, limits)
     match command:
         case LeaseGrant():
             return lease_id_refusal(command.lease_id, limits) or not_int64("ttl_ms", command.ttl_ms)

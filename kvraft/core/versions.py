@@ -16,6 +16,8 @@ SKIPS_MEMBERS_SINCE = 5
 """The first cluster version to which a cluster can upgrade without its absent members."""
 LARGE_VALUES_SINCE = 5
 """The first cluster version that accepts values above 1 MiB."""
+ACCESS_SINCE = 5
+"""The first cluster version with users, quotas, and wall-clock times in entries."""
 
 
 HELD = 1 << 15

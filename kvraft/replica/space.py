@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from kvraft.core.commands import (
+    As,
     Command,
     Outcome,
     Reason,
@@ -46,6 +47,8 @@ class Admission:
 
     def check(self, command: Command, machine: StateMachine) -> Denied | None:
         """Return a NO_SPACE error if a command needs space that is not available, else None."""
+        if command.__class__ is As:
+            command = command.command
         if isinstance(command, SetLimits):
             excess = too_low(command, machine) or self.memory.excess(command, machine)
             return None if excess is None else Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)

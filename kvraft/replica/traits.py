@@ -1,11 +1,13 @@
 """Properties of each command type for the leader: its cost, its use of space, and its priority."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
+from kvraft.core.access_commands import AccessCommand
 from kvraft.core.commands import (
     Acquire,
     ActionKind,
+    As,
     Attach,
     Bootstrap,
     Command,
@@ -83,6 +85,8 @@ class EntryCosts:
 
     def of(self, command: Command | Operation | EtcdOperation) -> int:
         condition = 0
+        if command.__class__ is As:
+            command = command.command
         if isinstance(command, Request):
             if command.condition is not None:
                 condition = self._condition(command.condition)
@@ -127,7 +131,7 @@ class EntryCosts:
     def get_range(self, command: GetRange) -> int:
         return 1 + min(self._wide, command.limit // ENTRIES_A_COST)
 
-    def delete_range(self, _command: DeleteRange) -> int:
+    def wide(self, _command: DeleteRange | AccessCommand) -> int:
         return self._wide
 
     def end_lease(self, command: LeaseRevoke | Release) -> int:
@@ -192,6 +196,8 @@ def _is_set(command: GuardPrefix | SetInvariant) -> bool:
 
 def may_pass(command: Command) -> bool:
     """Return whether a command is accepted even when the leader is overloaded."""
+    if command.__class__ is As:
+        command = command.command
     mutation = command.mutation if isinstance(command, Request) else command
     return TRAITS[mutation.__class__].passes
 
@@ -216,6 +222,9 @@ class Traits(NamedTuple):
 
 
 TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
+    As: Traits(takes_space=lambda it: takes_space(it.command)),
+    # A revocation must work in an overloaded or full store. The access state has its own bounds.
+    **dict.fromkeys(get_args(AccessCommand), Traits(passes=True, cost=EntryCosts.wide)),
     Request: Traits(takes_space=lambda it: takes_space(it.mutation)),
     Txn: Traits("txn", takes_space=_txn_grows, cost=EntryCosts.txn),
     Get: Traits(),
@@ -225,7 +234,7 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     Update: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
     DetachingUpdate: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
     Delete: Traits("delete"),
-    DeleteRange: Traits("delete", cost=EntryCosts.delete_range),
+    DeleteRange: Traits("delete", cost=EntryCosts.wide),
     EtcdPut: Traits(takes_space=True),
     EtcdDelete: Traits(cost=EntryCosts.etcd_delete),
     EtcdRange: Traits(),

@@ -481,6 +481,17 @@ _SETTLED = frozenset(
         "TOO_MANY_WAITERS",
         "TOO_MANY_LOCKS",
         "TOO_MANY_GUARDS",
+        "USER_EXISTS",
+        "USER_NOT_FOUND",
+        "ROLE_EXISTS",
+        "ROLE_NOT_FOUND",
+        "ROLE_NOT_GRANTED",
+        "PERMISSION_NOT_GRANTED",
+        "CREDENTIAL_EXISTS",
+        "CREDENTIAL_NOT_FOUND",
+        "LOCKOUT",
+        "ACCESS_LIMIT",
+        "QUOTA_EXCEEDED",
     }
 )
 """Rejection reasons that prove that the mutation was never applied, not even by an earlier attempt.

@@ -64,7 +64,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
 
     def write():
         apply(machine, random_write(random))
-        for revision, _, events in machine.changes:
+        for revision, _, events, _, _ in machine.changes:
             for count, (key, record, _, _) in enumerate(events):
                 states[Moment(revision - 1, count)] = dict(state)
                 state[key] = record

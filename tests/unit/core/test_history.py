@@ -172,7 +172,7 @@ def test_events_tell_their_cause_and_what_was_there():
     store.write({b"a": None}, cause=Cause.EXPIRED, later_ms=7)
     first, second = store.history.after(1, 9)
     assert first.events == (Event(b"a", (b"1", 2, 2, 1, 0), None, Cause.REQUEST),)
-    assert second == (3, 7, (Event(b"a", None, (b"1", 2, 2, 1, 0), Cause.EXPIRED),))
+    assert second == Revision(3, 7, (Event(b"a", None, (b"1", 2, 2, 1, 0), Cause.EXPIRED),))
     assert second.events[0].cause is Cause.EXPIRED
 
 

@@ -1,0 +1,243 @@
+"""Users, roles, credentials and the access mode: the replicated state and its queries.
+
+The queries are pure and ignore the mode. Their callers enforce the answer if the mode is ON, and
+report it if the mode is DRY_RUN.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import field
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from kvraft.core.access_commands import (
+    NODE,
+    RECOVERY,
+    ROOT,
+    Caller,
+    Grant,
+    Mode,
+    Verb,
+    token_digest,
+)
+from kvraft.core.commands import As, BareCommand, Command
+from kvraft.core.layouts import value
+from kvraft.core.results import Refused
+from kvraft.core.rights import (
+    INVALID_CREDENTIAL,
+    NO_CREDENTIAL,
+    Denial,
+    Edges,
+    Rights,
+    compile_grants,
+    lacks,
+)
+
+BUILT_IN_ROLES: Final[Mapping[str, tuple[Grant, ...]]] = {
+    "admin": (Grant(Verb.ADMIN),),
+    "operator": (Grant(Verb.SEE), Grant(Verb.OPERATE)),
+    "viewer": (Grant(Verb.READ), Grant(Verb.SEE)),
+}
+
+
+class CredentialKind(IntEnum):
+    CERTIFICATE = 1
+    TOKEN = 2
+    PASSWORD = 3
+
+
+@value
+class Credential:
+    """One way to prove a user's identity. No response may contain `digest` or `salt`."""
+
+    credential_id: int
+    kind: CredentialKind
+    name: str = ""
+    """The name in a certificate, or the label of a token."""
+    digest: bytes = field(default=b"", repr=False)
+    salt: bytes = field(default=b"", repr=False)
+    created_unix_ms: int = 0
+    """The wall-clock time of the entry that added the credential, or 0 if unknown."""
+    expires_unix_ms: int = 0
+
+    @property
+    def proof(self) -> bytes | str:
+        """What a client presents: a certificate name or a digest. It is unique in the store."""
+        return self.digest or self.name
+
+
+@value
+class User:
+    name: str
+    user_id: int
+    """The owner of leases, sessions, locks and idempotency keys. IDs are never reused."""
+    enabled: bool = True
+    roles: tuple[str, ...] = ()
+    """The names of the user's roles, sorted."""
+    credentials: tuple[Credential, ...] = ()
+    """The credentials, oldest first."""
+
+    @property
+    def certificates(self) -> tuple[str, ...]:
+        return tuple(each.name for each in self._of_kind(CredentialKind.CERTIFICATE))
+
+    @property
+    def tokens(self) -> tuple[Credential, ...]:
+        """The tokens, including expired ones. A token's ID is its `credential_id`."""
+        return self._of_kind(CredentialKind.TOKEN)
+
+    @property
+    def password(self) -> Credential | None:
+        return next(iter(self._of_kind(CredentialKind.PASSWORD)), None)
+
+    def _of_kind(self, kind: CredentialKind) -> tuple[Credential, ...]:
+        return tuple(each for each in self.credentials if each.kind is kind)
+
+
+class AuditRecord(NamedTuple):
+    """A command of the last entry that was denied, or was an `AccessCommand`.
+
+    Every node produces the same records, also when it replays its log. A retry that gets a stored
+    result produces none. A denied `AccessCommand` that a dry run lets through produces two.
+    """
+
+    position: int
+    """The command's position in the entry."""
+    caller: Caller
+    command: BareCommand
+    """The command without `As` and `Request`. Never log it whole: it may hold values."""
+    refused: Refused | None = None
+    """The error, or None for an `AccessCommand` that succeeded."""
+    is_denial: bool = False
+    """Whether access control refused the command, or would have refused it."""
+    is_dry_run: bool = False
+    """Whether the command ran despite the denial."""
+    need: Grant | None = None
+    """The missing grant, as in `Denial`."""
+
+
+_OF_RECOVERY = Rights(
+    RECOVERY.user, RECOVERY.credential, compile_grants(BUILT_IN_ROLES["admin"]), RECOVERY.credential
+)
+
+
+class Access:
+    """The access state. A snapshot install replaces the object, so get it from the machine."""
+
+    __slots__ = (
+        "_by_id",
+        "_by_proof",
+        "_edges",
+        "_rights",
+        "mode",
+        "next_id",
+        "revision",
+        "roles",
+        "users",
+    )
+
+    def __init__(self, mode: Mode = Mode.OFF, revision: int = 0, next_id: int = 1) -> None:
+        self.mode = mode
+        self.revision = revision
+        """The number of changes to users, roles, credentials and the mode. Whenever it changes,
+        open streams must be checked again. With 0, access control has never been used.
+        """
+        self.next_id = next_id
+        """The next ID for a user or a credential."""
+        self.users: dict[str, User] = {}
+        """The users by name, in no particular order. Only the state machine may change them."""
+        self.roles: dict[str, tuple[Grant, ...]] = {}
+        """The grants of each role that is not built in, sorted by start, end and verb."""
+        self._by_id: dict[int, tuple[Caller, Credential]] = {}
+        self._by_proof: dict[bytes | str, Caller] = {}
+        self._rights: dict[int, Rights] = {}  # a cache, by credential ID
+        self._edges: dict[tuple[str, ...], Edges] = {}  # a cache, by the names of roles
+
+    # -- authentication
+    # A caller can be cached for the life of a connection, because `rights` judges it again.
+
+    def by_token(self, token: bytes) -> Caller | None:
+        """Return the caller that a bearer token identifies, or None if the token is unknown.
+
+        The token may have expired, and its user may be disabled: see `rights`.
+        """
+        return self._by_proof.get(token_digest(token))
+
+    def by_certificate(self, names: Iterable[str]) -> Caller | None:
+        """Return the caller for the first of a verified certificate's names that a user has."""
+        return next(filter(None, map(self._by_proof.get, names)), None)
+
+    def by_proof(self, proof: bytes | str) -> Caller | None:
+        """Return the caller for a token's digest or for one certificate name."""
+        return self._by_proof.get(proof)
+
+    def by_credential(self, credential_id: int) -> Caller | None:
+        found = self._by_id.get(credential_id)
+        return None if found is None else found[0]
+
+    # -- authorization
+
+    def rights(self, caller: Caller, now_unix_ms: int = 0) -> Rights | None:
+        """Return the caller's present rights, or None if it is anonymous or no longer valid.
+
+        Pass the node's wall-clock time to reject an expired token.
+        """
+        rights = self._rights.get(caller[1]) or self._compile(caller[1])
+        if rights is None or 0 < rights.expires_unix_ms <= now_unix_ms:
+            return None
+        return rights
+
+    def denial(self, caller: Caller, need: Grant | None, now_unix_ms: int = 0) -> Denial | None:
+        """Check a read, a watch or an operator's call. Without `need`, any valid caller passes."""
+        rights = self.rights(caller, now_unix_ms)
+        if rights is None:
+            return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
+        return None if need is None or rights.allows(*need) else lacks(rights, need)
+
+    def rights_of(self, user: User) -> Rights:
+        """Return what a user's roles allow, even if the user is disabled."""
+        edges = self._edges.get(user.roles)
+        if edges is None:
+            grants = (grant for role in user.roles for grant in self.grants_of(role))
+            edges = self._edges[user.roles] = compile_grants(grants)
+        return Rights(user.name, user.user_id, edges)
+
+    def grants_of(self, role: str) -> tuple[Grant, ...]:
+        """Return what a role allows. An unknown role allows nothing."""
+        return BUILT_IN_ROLES.get("admin" if role == ROOT else role) or self.roles.get(role, ())
+
+    def as_node(self, command: BareCommand) -> Command:
+        """Wrap a node's own `SessionOpen`, `SessionClose`, `Resolve` or `Release`, if necessary.
+
+        Call this for each attempt. Wrapping begins with the first user, before the mode can be ON.
+        """
+        return As(NODE, command) if self.revision else command
+
+    def _compile(self, credential_id: int) -> Rights | None:
+        if credential_id == RECOVERY.credential:
+            return _OF_RECOVERY
+        found = self._by_id.get(credential_id)
+        if found is None or not (user := self.users[found[0].user]).enabled:
+            return None
+        rights = self._rights[credential_id] = self.rights_of(user)
+        rights.credential, rights.expires_unix_ms = credential_id, found[1].expires_unix_ms
+        return rights
+
+    # -- changes, which `access_changes` has checked
+
+    def put_user(self, user: User) -> None:
+        self.remove_user(user.name)
+        self.users[user.name] = user
+        for credential in user.credentials:
+            caller = Caller(user.name, credential.credential_id)
+            self._by_id[credential.credential_id] = (caller, credential)
+            self._by_proof[credential.proof] = caller
+
+    def remove_user(self, name: str) -> None:
+        old = self.users.pop(name, None)
+        for credential in () if old is None else old.credentials:
+            del self._by_id[credential.credential_id], self._by_proof[credential.proof]
+
+    def end_change(self) -> None:
+        """Count a change, and drop everything that was derived from the old state."""
+        self.revision += 1
+        self._rights, self._edges = {}, {}

@@ -1,0 +1,294 @@
+"""The commands that change users, roles, credentials, the access mode and quotas.
+
+All of them need cluster version 5 and the verb ADMIN. Each is a `Mutation`, so it can have a
+request ID. It returns an `AccessResult` or `Refused`, and creates no revision. A rejected command
+changes nothing. `access_validation` states the rules for names and sizes.
+
+While the mode is ON, a change is rejected with LOCKOUT if it would leave no enabled user that has
+both ADMIN and a credential. Exceeding a bound in `limits` is ACCESS_LIMIT.
+
+The state holds no secret. A *digest* is the SHA-256 hash of the exact bytes that a client sends as
+its bearer token (`token_digest`). A password is a token that the client can derive again.
+"""
+
+from dataclasses import field
+from enum import IntEnum
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+from kvraft.core.layouts import (
+    BYTES_8,
+    BYTES_16,
+    FLAG,
+    INT64,
+    TEXT_8,
+    TEXT_16,
+    U8,
+    U16,
+    Form,
+    layout,
+    many,
+    maybe,
+    one_of,
+    value,
+)
+from kvraft.core.prefixes import prefix_end
+
+
+class Mode(IntEnum):
+    OFF = 1
+    """Everything is allowed. A command that names a valid caller is still attributed to it."""
+    DRY_RUN = 2
+    """Like OFF, but each command that ON would refuse is reported in `State.audit`."""
+    ON = 3
+
+
+class Verb(IntEnum):
+    """What a grant allows. Only ADMIN implies other verbs."""
+
+    READ = 1
+    """Read and watch keys, and use them in conditions."""
+    WRITE = 2
+    """Put and delete keys. The results show whether a key existed, but not its value or version."""
+    LOCK = 3
+    """Acquire, release and describe locks, and use their fencing tokens."""
+    SEE = 4
+    """See the names of locks and keys in listings, without values."""
+    OPERATE = 5
+    """Transfer leadership, change members, hash the state, and compact. It has no range."""
+    ADMIN = 6
+    """Everything, including users, backups, invariants, guards and quotas. It has no range."""
+
+
+class Grant(NamedTuple):
+    """A verb on the keys or lock names with start <= name < end. `end=None` means no upper bound.
+
+    The same type states what a request needs. Adjacent and overlapping grants add up.
+    """
+
+    verb: Verb
+    start: bytes = b""
+    end: bytes | None = None
+
+    @classmethod
+    def of_key(cls, verb: Verb, key: bytes) -> "Grant":
+        return cls(verb, key, key + b"\0")
+
+    @classmethod
+    def of_prefix(cls, verb: Verb, prefix: bytes) -> "Grant":
+        return cls(verb, prefix, prefix_end(prefix))
+
+
+class Caller(NamedTuple):
+    """An authenticated user, and the ID of the credential that proved its identity.
+
+    Credential IDs are never reused. A caller is therefore invalid for ever once its credential has
+    been removed, even if a new user gets the same name.
+    """
+
+    user: str
+    credential: int
+
+
+ANONYMOUS: Final = Caller("", 0)
+"""A client without a valid credential. Its commands are treated like unwrapped commands, except
+that it may not send those that nodes propose.
+"""
+RECOVERY: Final = Caller("(recovery)", -1)
+"""The bearer of a node's recovery token, who has ADMIN. The node has checked the token."""
+NODE: Final = Caller("(node)", -2)
+"""A node that manages its own sessions, or releases the lock request of a disconnected client."""
+
+ROOT: Final = "root"
+"""etcd's name for the administrator and for its role. The role always confers ADMIN, and users can
+have it before it exists. Apart from that, it is added, changed and deleted like any other role.
+"""
+DIGEST_BYTES: Final = 32
+
+
+def token_digest(token: bytes) -> bytes:
+    """Return the hash under which a bearer token is stored. Tokens must be random and long."""
+    return sha256(token).digest()
+
+
+@value
+class Password:
+    salt: bytes = field(repr=False)
+    """Up to 255 bytes that the core does not interpret. They may include the hash's parameters."""
+    digest: bytes = field(repr=False)
+    """The digest of the bearer token that is derived from the password and the salt."""
+
+
+@value
+class AddUser:
+    """Create an enabled user. The errors are USER_EXISTS, ROLE_NOT_FOUND and CREDENTIAL_EXISTS."""
+
+    name: str
+    roles: tuple[str, ...] = ()
+    certificates: tuple[str, ...] = ()
+    """Names in client certificates that identify this user. A name belongs to only one user."""
+    password: Password | None = None
+
+
+@value
+class ChangeUser:
+    """Change a user atomically. Removals come first. Adding what the user has is no error.
+
+    The errors are USER_NOT_FOUND, ROLE_NOT_GRANTED (for `revoke_roles`), CREDENTIAL_NOT_FOUND (for
+    `remove_certificates`), ROLE_NOT_FOUND (for `grant_roles`) and CREDENTIAL_EXISTS.
+    """
+
+    name: str
+    enabled: bool | None = None
+    grant_roles: tuple[str, ...] = ()
+    revoke_roles: tuple[str, ...] = ()
+    add_certificates: tuple[str, ...] = ()
+    remove_certificates: tuple[str, ...] = ()
+    password: Password | None = None
+    """A new password, which invalidates the token of the old password."""
+    remove_password: bool = False
+
+
+@value
+class DeleteUser:
+    """Delete a user with its credentials. Its leases and locks expire. Error: USER_NOT_FOUND."""
+
+    name: str
+
+
+@value
+class AddToken:
+    """Add a token, whose ID is in the result. Errors: USER_NOT_FOUND and CREDENTIAL_EXISTS."""
+
+    user: str
+    digest: bytes = field(repr=False)
+    label: str = ""
+    expires_unix_ms: int = 0
+    """The wall-clock time from which the token is invalid, or 0 for never.
+
+    Cluster time would extend a token by every outage, and a restore would revive it. The node that
+    receives a request therefore checks the expiry with its own clock, and `apply` ignores it.
+    """
+
+
+@value
+class RevokeToken:
+    """Remove a token. Error: CREDENTIAL_NOT_FOUND."""
+
+    token_id: int
+
+
+@value
+class SetRole:
+    """Create a role, or replace all its grants. Changing a built-in role is INVALID."""
+
+    name: str
+    grants: tuple[Grant, ...] = ()
+    must_be_new: bool = False
+    """Whether the command fails with ROLE_EXISTS if the role exists or is built in."""
+
+
+@value
+class ChangeRole:
+    """Remove the grants that equal one in `revoke`, and then add those in `grant`.
+
+    The errors are ROLE_NOT_FOUND, INVALID for a built-in role, and PERMISSION_NOT_GRANTED if
+    `grant` is empty and the role has none of `revoke`. etcd's "grant READ" replaces the permission
+    on its range, so it grants READ and revokes WRITE. etcd's "revoke" revokes both.
+    """
+
+    name: str
+    grant: tuple[Grant, ...] = ()
+    revoke: tuple[Grant, ...] = ()
+
+
+@value
+class DeleteRole:
+    """Delete a role, and take it from all users. Errors: ROLE_NOT_FOUND, or INVALID if built in."""
+
+    name: str
+
+
+@value
+class SetAccess:
+    """Set the mode, starting with the next command of the same entry.
+
+    Switching to ON is rejected with LOCKOUT unless the caller is valid and has ADMIN.
+    """
+
+    mode: Mode
+    for_root: bool = False
+    """Whether to check the user `root` instead of the caller, like etcd, whose clients switch on
+    anonymously. The errors are then USER_NOT_FOUND, ROLE_NOT_GRANTED if that user lacks ADMIN, and
+    LOCKOUT if it is disabled or has no credential.
+    """
+
+
+@value
+class SetQuota:
+    """Limit the keys under a prefix. Without any limit, the command removes the quota.
+
+    A mutation is rejected with QUOTA_EXCEEDED if its net effect raises the number of keys, or their
+    size, and the result is above the limit. Every quota whose prefix matches applies, in every mode
+    and to every user. A quota may be set below the present use.
+    """
+
+    prefix: bytes
+    max_keys: int | None = None
+    max_bytes: int | None = None
+    """The limit for the total size of the keys and their values."""
+
+    @property
+    def is_removal(self) -> bool:
+        return self.max_keys is None and self.max_bytes is None
+
+
+RightsCommand = (
+    AddUser
+    | ChangeUser
+    | DeleteUser
+    | AddToken
+    | RevokeToken
+    | SetRole
+    | ChangeRole
+    | DeleteRole
+    | SetAccess
+)
+AccessCommand = RightsCommand | SetQuota
+
+
+# -- Encoding
+
+
+CALLER = layout(Caller, credential=INT64, user=TEXT_8)
+GRANTS = many(U16, layout(Grant, "end", verb=one_of(Verb), start=BYTES_16, end=BYTES_16))
+ROLE_NAMES = many(U8, TEXT_8)
+QUOTA = layout(SetQuota, "max_keys max_bytes", max_keys=INT64, max_bytes=INT64, prefix=BYTES_16)
+_CERTIFICATES = many(U8, TEXT_16)
+_PASSWORD = maybe(layout(Password, salt=BYTES_8, digest=BYTES_8))
+
+ACCESS_LAYOUTS: dict[int, Form[Any]] = {
+    38: layout(
+        AddUser, name=TEXT_8, roles=ROLE_NAMES, certificates=_CERTIFICATES, password=_PASSWORD
+    ),
+    39: layout(
+        ChangeUser,
+        name=TEXT_8,
+        enabled=maybe(FLAG),
+        grant_roles=ROLE_NAMES,
+        revoke_roles=ROLE_NAMES,
+        add_certificates=_CERTIFICATES,
+        remove_certificates=_CERTIFICATES,
+        password=_PASSWORD,
+        remove_password=FLAG,
+    ),
+    40: layout(DeleteUser, name=TEXT_8),
+    41: layout(AddToken, expires_unix_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8),
+    42: layout(RevokeToken, token_id=INT64),
+    43: layout(SetRole, must_be_new=FLAG, name=TEXT_8, grants=GRANTS),
+    44: layout(ChangeRole, name=TEXT_8, grant=GRANTS, revoke=GRANTS),
+    45: layout(DeleteRole, name=TEXT_8),
+    46: layout(SetAccess, mode=one_of(Mode), for_root=FLAG),
+    47: QUOTA,
+}
+"""The codecs by command type. They share their type numbers with the codecs in `commands`."""

@@ -1,0 +1,374 @@
+"""Decides whether a caller may run a command, in the state that the command meets.
+
+Both branches of a transaction are checked at every depth, so a denial never depends on a value.
+
+| command | needs |
+|---|---|
+| put, delete | WRITE; also READ for previous values, and for `Put.keep_lease` |
+| compare-and-set, update | WRITE and READ, because the outcome depends on the value |
+| conditions, comparisons, reads | READ on each key or whole range; LOCK to test a fencing token |
+| fencing tokens, `Acquire` | LOCK on each name |
+| `Confirm`, `Release`, a repeated `Acquire` | LOCK on the request's names, and to be its owner |
+| `LeaseGrant`, `EtcdLeaseGrant`, `SessionOpen` | any valid caller, who becomes the owner |
+| attaching a key or lock to a lease | to be its owner, or else the rights to renew it |
+| renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
+| `Compact`, `Configure`, `HashMarker`, `Upgrade` | OPERATE |
+| `AccessCommand`, invariants, guards, limits | ADMIN |
+
+Owners:
+- A lease, session or lock request without an owner goes to the first user that passes the check.
+- ADMIN may use every lease and lock request, and does not become their owner by that.
+- Leases of etcd's API and of `ttl_ms` are open to every user who has the rights to their contents.
+- The session of another user is SESSION_EXPIRED, even for ADMIN. Each user has its own idempotency
+  keys, and also finds those that were stored without a user.
+- A holder that loses its right can neither renew nor release, so it keeps the lock until its lease
+  ends, even if it had not confirmed the grant. A waiter that loses its right is never granted.
+
+`Configure` takes effect before `apply`. The leader must check `As(caller, Configure)` with
+`denial`, and propose the plain command. In the log, that wrapper is always INVALID.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final, get_args
+
+from kvraft.core.access import Access
+from kvraft.core.access_commands import NODE, AccessCommand, Grant, Verb
+from kvraft.core.commands import (
+    Acquire,
+    As,
+    Attach,
+    Bootstrap,
+    Command,
+    CompareAndSet,
+    Configure,
+    Confirm,
+    Delete,
+    DeleteRange,
+    DetachingUpdate,
+    Get,
+    GetRange,
+    GuardPrefix,
+    HashMarker,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    MemberDisk,
+    NameCluster,
+    Put,
+    Reason,
+    Release,
+    Request,
+    Resolve,
+    SessionClose,
+    SessionOpen,
+    SessionRequestId,
+    SetInvariant,
+    SetLimits,
+    Txn,
+    Update,
+    Upgrade,
+)
+from kvraft.core.conditions import Condition, Target, clauses_of
+from kvraft.core.deduplication import Sessions, no_session
+from kvraft.core.etcd_commands import (
+    Compact,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+    bounds,
+)
+from kvraft.core.keyspace import Owners
+from kvraft.core.leases import Leases
+from kvraft.core.limits import AUTHORIZED_LEASE_KEYS
+from kvraft.core.locks import LockRequests
+from kvraft.core.prefixes import prefix_end
+from kvraft.core.results import Refused
+from kvraft.core.rights import (
+    INVALID_CREDENTIAL,
+    NO_CREDENTIAL,
+    Denial,
+    Rights,
+    compile_grants,
+    lacks,
+)
+
+PROPOSED_BY_NODES: Final = frozenset(
+    {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, Upgrade}
+)
+"""The only commands that need no caller while the mode is ON. Nodes must therefore check a
+client's right before they submit one for it. Other commands of nodes use `Access.as_node`.
+"""
+
+_OF_NODE = Rights(NODE.user, NODE.credential, compile_grants(()))
+READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
+
+
+class _DeniedError(Exception):
+    def __init__(self, denial: Denial) -> None:
+        self.denial = denial
+
+
+def _forbidden(why: str) -> _DeniedError:
+    return _DeniedError(Denial(Refused(Reason.PERMISSION_DENIED, f"permission denied: {why}")))
+
+
+class Authorizer:
+    """Checks one command at a time. The attributes describe the last check."""
+
+    __slots__ = (
+        "_access",
+        "_checked_leases",
+        "_keys_left",
+        "_leases",
+        "_locks",
+        "_sessions",
+        "claims",
+        "is_blind",
+        "rights",
+        "session_owner",
+    )
+
+    def __init__(
+        self, access: Access, leases: Leases, sessions: Sessions, locks: LockRequests
+    ) -> None:
+        self._access, self._leases, self._sessions, self._locks = access, leases, sessions, locks
+        self.rights = _OF_NODE
+        """The caller's rights, if the caller is valid."""
+        self.session_owner = 0
+        self.is_blind = False
+        """Whether the command writes a key that the caller may not read."""
+        self.claims: tuple[tuple[Owners, int, tuple[int, int]], ...] = ()
+        """The owners to record if the command runs: a table, an ID in it, and the new owner."""
+        self._checked_leases: tuple[int, ...] = ()
+        self._keys_left = 0
+
+    def denial(self, command: Command) -> Denial | None:
+        """Return why the mode ON refuses a command, or None. The state does not change."""
+        self.is_blind, self.claims, self._checked_leases, self.session_owner = False, (), (), 0
+        if not isinstance(command, As):
+            return None if command.__class__ in PROPOSED_BY_NODES else NO_CREDENTIAL
+        caller, inner = command.caller, command.command
+        rights = self._access.rights(caller)
+        if rights is None and caller != NODE:
+            return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
+        self.rights = known = rights or _OF_NODE
+        self.session_owner = NODE.credential if command.in_node_session else known.user_id
+        self._keys_left = AUTHORIZED_LEASE_KEYS
+        try:
+            (_NODE_RULES if rights is None else RULES).get(inner.__class__, _never)(self, inner)
+        except _DeniedError as error:
+            return error.denial
+        return None
+
+    # -- rights
+
+    def key(self, verb: Verb, name: bytes) -> None:
+        if not self.rights.allows_key(verb, name):
+            raise _DeniedError(lacks(self.rights, Grant.of_key(verb, name)))
+
+    def range(self, verb: Verb, start: bytes = b"", end: bytes | None = None) -> None:
+        if not self.rights.allows(verb, start, end):
+            raise _DeniedError(lacks(self.rights, Grant(verb, start, end)))
+
+    def write(self, key: bytes, lease_id: int | None, *, reads: bool) -> None:
+        rights = self.rights
+        if not rights.allows_key(WRITE, key):
+            raise _DeniedError(lacks(rights, Grant.of_key(WRITE, key)))
+        if not rights.allows_key(READ, key):
+            if reads:
+                raise _DeniedError(lacks(rights, Grant.of_key(READ, key)))
+            self.is_blind = True
+        if lease_id:
+            self.lease(lease_id, attaches=True)
+
+    def write_range(self, start: bytes, end: bytes | None, *, reads: bool) -> None:
+        self.range(WRITE, start, end)
+        if reads:
+            self.range(READ, start, end)
+        self.is_blind |= not self.rights.allows(READ, start, end)
+
+    def condition(self, condition: Condition | None) -> None:
+        for clause in clauses_of(condition):
+            if clause.target is Target.COUNT:
+                self.range(READ, clause.key, prefix_end(clause.key))
+            else:
+                self.key(LOCK if clause.target is Target.FENCE else READ, clause.key)
+
+    # -- owners
+
+    def session(self, session_id: int) -> None:
+        sessions = self._sessions
+        owner = sessions.owners.get(session_id)
+        if owner is None:
+            if sessions.get(session_id) is not None:
+                self.claims += ((sessions.owners, session_id, (self.session_owner, 0)),)
+        elif owner[0] != self.session_owner:
+            raise _DeniedError(Denial(no_session(session_id)))
+
+    def lease(self, lease_id: int, *, attaches: bool = False) -> None:
+        leases, rights = self._leases, self.rights
+        lease, owner = leases.get(lease_id), leases.owners.get(lease_id)
+        is_own = owner is not None and owner[0] == rights.user_id
+        is_known = (attaches and is_own) or lease_id in self._checked_leases
+        if lease is None or rights.is_admin or is_known:
+            return
+        is_open = lease[2] is not None or lease[3]
+        if owner is not None and not (is_own or is_open):
+            raise _forbidden(f"lease {lease_id} belongs to another user; grant your own lease")
+        if not self._covers(lease_id):
+            raise _forbidden(
+                f"lease {lease_id} has keys or locks for which user {rights.user!r} lacks the"
+                " right; use another lease"
+            )
+        self._checked_leases += (lease_id,)
+        if owner is None and not is_open:
+            self.claims += ((leases.owners, lease_id, (rights.user_id, 0)),)
+
+    def _covers(self, lease_id: int) -> bool:
+        """Return whether the caller may write all keys of a lease, and take all its locks."""
+        rights, locks = self.rights, self._locks
+        keys = () if rights.allows(WRITE) else self._leases.attached(lease_id)
+        self._keys_left -= len(keys) + locks.lock_count(lease_id)
+        if self._keys_left < 0 and self._checked_leases:
+            raise _forbidden("the leases of other users have too many keys; split the request")
+        if keys and not rights.allows_keys(WRITE, keys):
+            return False
+        requests = map(locks.live, locks.of_lease(lease_id))
+        return all(rights.allows_keys(LOCK, record.names) for record in requests)
+
+    def lock_request(self, request_id: int | None, *, with_lease: bool = False) -> None:
+        rights, locks = self.rights, self._locks
+        if request_id is None or rights.is_admin:
+            return
+        record, owner = locks.live(request_id), locks.owners.get(request_id)
+        if owner is not None and owner[0] != rights.user_id:
+            raise _forbidden("the lock request belongs to another user")
+        if not rights.allows_keys(LOCK, record.names):
+            raise _forbidden(f"user {rights.user!r} lacks the right to a lock of the request")
+        if with_lease or record.own_lease:
+            self.lease(record.lease_id, attaches=not with_lease)
+        self.claims += ((locks.owners, request_id, (rights.user_id, rights.credential)),)
+
+    def acquire(self, command: Acquire) -> None:
+        for name in command.names:
+            self.key(LOCK, name)
+        if command.lease_id is not None:
+            self.lease(command.lease_id, attaches=True)
+        self.lock_request(self._locks.id_of(command.key))
+
+    def confirm(self, command: Confirm) -> None:
+        self.lock_request(self._locks.id_of(command.key))
+
+    def release(self, command: Release) -> None:
+        if command.fence is not None:
+            self.key(LOCK, command.fence.lock)
+        elif not self.rights.allows_any(LOCK):
+            self.range(LOCK)
+        self.lock_request(self._locks.released_by(command), with_lease=command.end_lease)
+
+
+# -- The rules. A command without a rule is denied.
+
+
+def _never(_check: Authorizer, command: object) -> None:
+    raise _forbidden(f"this caller may not send the command {type(command).__name__}")
+
+
+def _anybody(_check: Authorizer, _command: object) -> None:
+    """Allow every valid caller."""
+
+
+def _request(check: Authorizer, request: Request) -> None:
+    mutation, identity = request.mutation, request.identity
+    RULES.get(mutation.__class__, _never)(check, mutation)
+    if request.condition is not None:
+        check.condition(request.condition)
+    for fence in request.fences:
+        check.key(LOCK, fence.lock)
+    if isinstance(identity, SessionRequestId):
+        check.session(identity.session_id)
+
+
+def _put(check: Authorizer, put: Put) -> None:
+    check.write(put.key, put.lease_id, reads=put.return_previous or put.keep_lease)
+
+
+def _modify(check: Authorizer, command: CompareAndSet | Update) -> None:
+    check.write(command.key, command.lease_id, reads=True)
+
+
+def _txn(check: Authorizer, txn: Txn) -> None:
+    check.condition(txn.condition)
+    for operation in txn.then + txn.orelse:
+        RULES.get(operation.__class__, _never)(check, operation)
+
+
+def _etcd_txn(check: Authorizer, txn: EtcdTxn) -> None:
+    for compare in txn.compares:
+        check.range(READ, *bounds(compare.key, compare.range_end))
+    for operation in txn.success + txn.failure:
+        RULES.get(operation.__class__, _never)(check, operation)
+
+
+def _etcd_delete(check: Authorizer, delete: EtcdDelete) -> None:
+    check.write_range(*bounds(delete.key, delete.range_end), reads=delete.prev_kv)
+
+
+def _resolve(check: Authorizer, command: Resolve) -> None:
+    if isinstance(command.identity, SessionRequestId):
+        check.session(command.identity.session_id)
+
+
+def _resolve_own(check: Authorizer, command: Resolve) -> None:
+    (_resolve if isinstance(command.identity, SessionRequestId) else _never)(check, command)
+
+
+def _release_abandoned(check: Authorizer, command: Release) -> None:
+    if not command.unless_confirmed:
+        _never(check, command)
+
+
+Rule = Callable[[Authorizer, Any], None]
+
+RULES: Final[dict[type, Rule]] = {
+    Request: _request,
+    Put: _put,
+    CompareAndSet: _modify,
+    Update: _modify,
+    DetachingUpdate: _modify,
+    Delete: lambda check, it: check.write(it.key, None, reads=it.return_previous),
+    DeleteRange: lambda check, it: check.write_range(it.start, it.end, reads=False),
+    Get: lambda check, it: check.key(READ, it.key),
+    GetRange: lambda check, it: check.range(READ, it.start, it.end),
+    Txn: _txn,
+    EtcdPut: lambda check, it: check.write(it.key, it.lease_id, reads=it.prev_kv),
+    EtcdDelete: _etcd_delete,
+    EtcdRange: lambda check, it: check.range(READ, *bounds(it.key, it.range_end)),
+    EtcdTxn: _etcd_txn,
+    LeaseKeepAlive: lambda check, it: check.lease(it.lease_id),
+    LeaseRevoke: lambda check, it: check.lease(it.lease_id),
+    Acquire: Authorizer.acquire,
+    Confirm: Authorizer.confirm,
+    Release: Authorizer.release,
+    SessionClose: lambda check, it: check.session(it.session_id),
+    Resolve: _resolve,
+    **dict.fromkeys((LeaseGrant, EtcdLeaseGrant, SessionOpen), _anybody),
+    **dict.fromkeys(
+        (Compact, Configure, HashMarker, Upgrade), lambda check, _: check.range(Verb.OPERATE)
+    ),
+    **dict.fromkeys(
+        (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits),
+        lambda check, _: check.range(Verb.ADMIN),
+    ),
+    **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster), _never),
+}
+"""The rule for each command and transaction operation of a user."""
+
+_NODE_RULES: Final[dict[type, Rule]] = {
+    SessionOpen: _anybody,
+    SessionClose: RULES[SessionClose],
+    Resolve: _resolve_own,
+    Release: _release_abandoned,
+}
