@@ -43,9 +43,10 @@ NAME_BYTES_OF_SEVEN = 32
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 OTHER_VARIABLES = re.compile(
-    # The first line of the pattern matches kvraft's own variables that are not node settings. The
-    # second line matches the variables that Kubernetes sets for a service named kvraft.
+    # The first lines of the pattern match kvraft's own variables that are not node settings. The
+    # last line matches the variables that Kubernetes sets for a service named kvraft.
     r"KVRAFT_(ENDPOINTS|TLS_(CA|CERT|KEY)|LOCK|FENCE|GOES_ON|CHAOS_.*|OTHER_PYTHON|REGENERATE"
+    r"|TOKEN(_FILE)?|USER|PASSWORD(_FILE)?|ALLOW_CLEARTEXT"
     r"|STATUS_ALL|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
 )
 """Known KVRAFT_ variables that are not node settings."""

@@ -68,8 +68,9 @@ def kvraft_store(
     test, and clients of the cluster in the shell's $KVRAFT_ENDPOINTS, are redirected to it too.
     """
     with _testing("MemoryStore")() as store:
-        for name in import_module("kvraft_client.variables").VARIABLES.values():
-            monkeypatch.delenv(name, raising=False)
+        for module in ("kvraft_client.variables", "kvraft_client.credential"):
+            for name in import_module(module).VARIABLES.values():
+                monkeypatch.delenv(name, raising=False)
         monkeypatch.setenv(ENDPOINTS, store.endpoints)
         isolated = import_module("kvraft_client.testing.isolation").isolated
         with isolated(store, pytestconfig.stash.get(_OUTER_ENDPOINTS, [])):

@@ -1,22 +1,32 @@
-"""Sends the expected cluster name as gRPC metadata, if the client was given a name."""
+"""The gRPC metadata of a client's calls: the expected cluster name, and the client's token."""
 
 from collections.abc import Iterable
 from typing import Any
+
+from kvraft_client.config import ClientConfig
 
 Metadata = tuple[tuple[str, str], ...]
 
 _KEY = "kvraft-cluster"
 
 
-def metadata_of(cluster: str) -> Metadata | None:
-    """Return the gRPC metadata that names the cluster that the client expects. A node rejects the
-    call if its own cluster has a different name.
+def metadata_of(config: ClientConfig, address: str) -> Metadata | None:
+    """Return the metadata of the calls to an endpoint. A node rejects a call that names another
+    cluster.
     """
-    return ((_KEY, cluster),) if cluster else None
+    metadata: Metadata = ((_KEY, config.cluster),) if config.cluster else ()
+    if config.credential.token and not config.cleartext_problem(address):
+        metadata += (("authorization", f"Bearer {config.credential.token}"),)
+    return metadata or None
+
+
+def names_cluster(sent: Metadata | None) -> bool:
+    """Return whether the node must echo a cluster name before it may receive requests."""
+    return sent is not None and sent[0][0] == _KEY
 
 
 def is_confirmed(sent: Metadata, answered: Iterable[Any] | None) -> bool:
     """Return whether the node echoed the cluster name. Older nodes ignore the name and serve any
     call.
     """
-    return set(sent) <= {(key, value) for key, value in answered or ()}
+    return sent[0] in {(key, value) for key, value in answered or ()}

@@ -9,6 +9,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft_client.access_messages import MODES
 from kvraft_client.answers import (
     Applied,
     DeleteResult,
@@ -220,6 +221,7 @@ def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatu
         cluster_name=message.cluster_name,
         voters=tuple(message.voters),
         learners=tuple(message.learners),
+        access_mode=MODES.get(message.access_mode),
         warnings=_warnings_from(message),
     )
 

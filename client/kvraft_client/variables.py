@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TypedDict
 
 from kvraft_client.config import MEMORY, Network, Pem, Random, parse_endpoints
+from kvraft_client.credential import File
 from kvraft_client.errors import InvalidRequest
 
 VARIABLES = {
@@ -14,7 +15,9 @@ VARIABLES = {
     "cert": "KVRAFT_TLS_CERT",
     "key": "KVRAFT_TLS_KEY",
 }
-"""The environment variable for each constructor argument of a client."""
+"""The constructor arguments that `from_env` reads from the environment. The constructor itself
+reads the variables of the credential.
+"""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -24,6 +27,12 @@ class ClientOptions(TypedDict, total=False):
     ca: Pem | None
     cert: Pem | None
     key: Pem | None
+    token: str | None
+    token_file: File | None
+    user: str | None
+    password: str | None
+    password_file: File | None
+    allow_cleartext: bool | None
     exactly_once: bool
     sessions: bool
     cluster: str | None

@@ -74,12 +74,16 @@ class User(_message.Message):
     def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., roles: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., has_password: bool = ..., tokens: _Optional[_Iterable[_Union[TokenSummary, _Mapping]]] = ...) -> None: ...
 
 class TokenSummary(_message.Message):
-    __slots__ = ("token_id", "remaining_ms")
+    __slots__ = ("token_id", "label", "created_unix_ms", "expires_unix_ms")
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
-    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
-    token_id: str
-    remaining_ms: int
-    def __init__(self, token_id: _Optional[str] = ..., remaining_ms: _Optional[int] = ...) -> None: ...
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    CREATED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    token_id: int
+    label: str
+    created_unix_ms: int
+    expires_unix_ms: int
+    def __init__(self, token_id: _Optional[int] = ..., label: _Optional[str] = ..., created_unix_ms: _Optional[int] = ..., expires_unix_ms: _Optional[int] = ...) -> None: ...
 
 class LoginRequest(_message.Message):
     __slots__ = ("user", "password")
@@ -102,18 +106,20 @@ class WhoAmIRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class WhoAmIResponse(_message.Message):
-    __slots__ = ("header", "mode", "user", "roles", "grants")
+    __slots__ = ("header", "mode", "user", "roles", "grants", "token_id")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     mode: AccessMode
     user: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     grants: _containers.RepeatedCompositeFieldContainer[AccessGrant]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ...) -> None: ...
+    token_id: int
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ...) -> None: ...
 
 class AddUserRequest(_message.Message):
     __slots__ = ("name", "roles", "certificate_names", "identity")
@@ -186,16 +192,20 @@ class RemoveUserResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class ListUsersRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("after",)
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    after: str
+    def __init__(self, after: _Optional[str] = ...) -> None: ...
 
 class ListUsersResponse(_message.Message):
-    __slots__ = ("header", "users")
+    __slots__ = ("header", "users", "more")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     users: _containers.RepeatedCompositeFieldContainer[User]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
+    more: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class SetRoleRequest(_message.Message):
     __slots__ = ("name", "grants", "identity")
@@ -262,30 +272,34 @@ class ListRolesResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
-    __slots__ = ("user", "ttl_ms")
+    __slots__ = ("user", "ttl_ms", "label")
     USER_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    LABEL_FIELD_NUMBER: _ClassVar[int]
     user: str
     ttl_ms: int
-    def __init__(self, user: _Optional[str] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    label: str
+    def __init__(self, user: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., label: _Optional[str] = ...) -> None: ...
 
 class CreateTokenResponse(_message.Message):
-    __slots__ = ("header", "token_id", "token")
+    __slots__ = ("header", "token_id", "token", "expires_unix_ms")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    token_id: str
+    token_id: int
     token: str
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., token_id: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
+    expires_unix_ms: int
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., token_id: _Optional[int] = ..., token: _Optional[str] = ..., expires_unix_ms: _Optional[int] = ...) -> None: ...
 
 class RevokeTokenRequest(_message.Message):
     __slots__ = ("token_id", "identity")
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
-    token_id: str
+    token_id: int
     identity: _kv_messages_pb2.Identity
-    def __init__(self, token_id: _Optional[str] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, token_id: _Optional[int] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class RevokeTokenResponse(_message.Message):
     __slots__ = ("header",)
@@ -374,18 +388,20 @@ class CheckAccessResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., allowed: bool = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., message: _Optional[str] = ...) -> None: ...
 
 class Quota(_message.Message):
-    __slots__ = ("prefix", "max_keys", "max_bytes", "used_keys", "used_bytes")
+    __slots__ = ("prefix", "max_keys", "max_bytes", "used_keys", "used_bytes", "counting")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     MAX_KEYS_FIELD_NUMBER: _ClassVar[int]
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     USED_KEYS_FIELD_NUMBER: _ClassVar[int]
     USED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    COUNTING_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     max_keys: int
     max_bytes: int
     used_keys: int
     used_bytes: int
-    def __init__(self, prefix: _Optional[bytes] = ..., max_keys: _Optional[int] = ..., max_bytes: _Optional[int] = ..., used_keys: _Optional[int] = ..., used_bytes: _Optional[int] = ...) -> None: ...
+    counting: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., max_keys: _Optional[int] = ..., max_bytes: _Optional[int] = ..., used_keys: _Optional[int] = ..., used_bytes: _Optional[int] = ..., counting: bool = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("quota", "identity")
@@ -402,13 +418,17 @@ class SetQuotaResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class ListQuotasRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("after",)
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    after: bytes
+    def __init__(self, after: _Optional[bytes] = ...) -> None: ...
 
 class ListQuotasResponse(_message.Message):
-    __slots__ = ("header", "quotas")
+    __slots__ = ("header", "quotas", "more")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
+    more: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., more: bool = ...) -> None: ...

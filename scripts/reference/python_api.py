@@ -14,8 +14,13 @@ WIDTH = 88
 PAGES = {
     "python.md": ("Python client API", ["kvraft_client"]),
     "python-builders.md": (
-        "Python API: conditions, actions and operations",
-        ["kvraft_client.conditions", "kvraft_client.actions", "kvraft_client.operations"],
+        "Python API: conditions, actions, operations and grants",
+        [
+            "kvraft_client.conditions",
+            "kvraft_client.actions",
+            "kvraft_client.operations",
+            "kvraft_client.access",
+        ],
     ),
     "python-integrations.md": (
         "Python API: integrations",

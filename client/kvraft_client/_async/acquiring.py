@@ -15,6 +15,7 @@ from kvraft_client._async.leases import AsyncLease, LeaseKeeper
 from kvraft_client._backends import aio as backend
 from kvraft_client.config import CLOSE_TIMEOUT_S
 from kvraft_client.errors import (
+    AccessDenied,
     AlreadyHeld,
     ClientClosed,
     Deadlock,
@@ -106,7 +107,7 @@ class PendingReleases:
                 return
             except KvraftError as failed:
                 pause_s = plan.pause_s(self._caller.now(), self._caller.uniform())
-                if pause_s is None:
+                if pause_s is None or isinstance(failed, AccessDenied):
                     _LOG.warning(_NOT_RELEASED, failed)
                     break
                 await backend.sleep(pause_s)

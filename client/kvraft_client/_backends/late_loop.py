@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from kvraft.v1 import lease_pb2, lock_pb2
 from kvraft_client.config import ClientConfig
+from kvraft_client.errors import PermissionDenied
 from kvraft_client.forks import reset_in_child
 from kvraft_client.policy.progress import (
     ATTACH_S,
@@ -343,7 +344,16 @@ class LoopWatchdog:
             own.learn(channel.address, responses[0].header)
             return responses
 
-        answer = own.run(KEEP_ALIVE.effect, send, timeout=limit_s, attempt_s=limit_s / 2)
+        try:
+            answer = own.run(KEEP_ALIVE.effect, send, timeout=limit_s, attempt_s=limit_s / 2)
+        except PermissionDenied:  # One lease without a right must not end the others.
+            if half := len(leases) // 2:
+                self._renew(own, leases[:half], limit_s)
+                self._renew(own, leases[half:], limit_s)
+            else:
+                with self._caller.lock:
+                    self._leases.discard(leases[0])
+            return
         for lease, response in zip(leases, answer.result, strict=True):
             if response.ttl_ms and response.header.cluster_id == lease.cluster_id:
                 lease.renewed(response, answer.sent_at)

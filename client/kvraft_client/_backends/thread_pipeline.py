@@ -18,7 +18,7 @@ from kvraft_client.environment import (
     boot_time,
 )
 from kvraft_client.errors import Exhausted, KvraftError
-from kvraft_client.naming import Metadata, is_confirmed
+from kvraft_client.naming import Metadata, is_confirmed, names_cluster
 from kvraft_client.rpc import (
     PIPELINE,
     CallFailed,
@@ -139,7 +139,7 @@ class _Stream:
         self._nesting, self._contact = nesting, connection.contact
         self._end: CallFailed | None = None
         self._metadata = connection.metadata
-        self._may_send = self._metadata is None
+        self._may_send = not names_cluster(self._metadata)
         self._window = Window()
         # Callers use the RLock directly, because its C implementation is safe from Ctrl-C.
         # `Condition` and `Event` are written in Python, so Ctrl-C could leave them locked forever.
@@ -235,7 +235,7 @@ class _Stream:
         error: Any = None
         try:
             call = self._multi(self, metadata=self._metadata)
-            if self._metadata is not None:
+            if self._metadata is not None and not self._may_send:
                 self._confirm(self._metadata, call)
             for message in call:
                 self._contact.heard()

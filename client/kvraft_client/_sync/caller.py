@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 import grpc
 
-from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2
 from kvraft_client import redirection
 from kvraft_client._sync.discovery import Discovery
 from kvraft_client._sync.recovery import Recovery
@@ -22,6 +22,7 @@ from kvraft_client._backends import threads as backend
 from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
+from kvraft_client.credential import Credential
 from kvraft_client.environment import check_python
 from kvraft_client.errors import ClientClosed, error_for
 from kvraft_client.forks import belongs_here, check_grpc, detect_fork
@@ -39,7 +40,7 @@ from kvraft_client.policy.retry import (
 )
 from kvraft_client.replies import failure_from
 from kvraft_client.requests import check_size
-from kvraft_client.rpc import STATUS, CallFailed, Method, Request, Response
+from kvraft_client.rpc import LOGIN, STATUS, CallFailed, Method, Request, Response
 
 # -- Probes: calls that need the same endpoint's status share one request.
 # Before a call uses an idle endpoint, the client checks the endpoint with a status request (a
@@ -188,6 +189,9 @@ class Caller:
         self._endpoints = Endpoints(config.endpoints, backend.QUIET_S)
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self._probes = Probes(self._probe)
+        self._logins = Probes(self._log_in)
+        self._needs_login = config.credential.needs_login
+        self._has_changed_token = False
         self._budget = RetryBudget()
         self.recovery = Recovery()
         self._channels: dict[object, backend.Channel] = {}
@@ -397,6 +401,8 @@ class Caller:
         """Handle a failed attempt. Return the seconds to wait before retrying, or raise the call's
         final error.
         """
+        if self._refresh_token(failed.failure, attempts):
+            return 0.0
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
@@ -424,7 +430,7 @@ class Caller:
         """
         address = self._endpoints.choose(now)
         channel = None if address is None else self._channels.get(address)
-        if address is None or channel is None:
+        if address is None or channel is None or self._needs_login:
             return None
         asks_first = self._endpoints.wants_probe(
             address, now, ready=channel.is_ready(), mutation=channel.needs_idle_check(effect)
@@ -456,6 +462,10 @@ class Caller:
             now = self.now()
             with self.lock:
                 address = attempts.endpoint(self._endpoints, now)
+            if self._needs_login:
+                attempts.has_fresh_token = True
+                self._logins.ask(address, attempts.login_limit(now))
+                continue
             channel = self.channel(address)
             ready, needs_check = channel.is_ready(), channel.needs_idle_check(attempts.effect)
             with self.lock:
@@ -473,6 +483,7 @@ class Caller:
         recorded. The factor `patience` lengthens the timeout.
         """
         try:
+            self._authenticate(address)
             self._probes.ask(address, self.config.retry.probe_s * patience)
         except AttemptError as failed:
             with self.lock:
@@ -519,6 +530,53 @@ class Caller:
             self._endpoints.leader_is(
                 leader or None, status.header.raft_term, status.leader_endpoint
             )
+
+    def _authenticate(self, address: str) -> None:
+        """Log in if the client has a password but no token yet. Raises AttemptError."""
+        while self._needs_login:
+            self._logins.ask(address, self.config.retry.login_s)
+
+    def _log_in(self, address: str, limit_s: float) -> None:
+        credential = self.config.credential
+        request = access_pb2.LoginRequest(user=credential.user, password=credential.password)
+        # A new token closes the regular channels, which must not interrupt another login.
+        channel = self.extra_channel(address)
+        try:
+            response = channel.unary(LOGIN, request, limit_s)
+        except grpc.RpcError as error:
+            raise AttemptError(failure_from(error, address, sent=False)) from error
+        finally:
+            self.close_extra(channel)
+        self._use_credential(replace(credential, token=response.token))
+        self._needs_login = False
+
+    def _refresh_token(self, failure: Failure, attempts: Attempts) -> bool:
+        """After a node has refused the token, look for a new token once per call. Return whether
+        another attempt may carry a different token.
+        """
+        if failure.code != "UNAUTHENTICATED" or attempts.has_fresh_token:
+            return False
+        if failure.outcome_of(attempts.effect) is Outcome.UNKNOWN:
+            return False
+        attempts.has_fresh_token = True
+        self._use_credential(self.config.credential.reread())
+        self._needs_login = bool(self.config.credential.user)
+        return self._needs_login or self._has_changed_token
+
+    def _use_credential(self, credential: Credential) -> None:
+        """Switch to a credential. A new token closes the channels, whose streams carry the old
+        token.
+        """
+        with self.lock:
+            is_new = credential.token != self.config.credential.token
+            self._own_config = replace(self._own_config, credential=credential)
+            self.config = replace(self.config, credential=credential)
+            keys = [key for key in self._channels if is_new and isinstance(key, str)]
+            channels = [self._channels.pop(key) for key in keys]
+            self._has_changed_token |= is_new
+        if channels:
+            why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the token has changed", sent=False)
+            backend.later([partial(each.close, why) for each in channels], channels)
 
     def _send(
         self,
@@ -627,8 +685,13 @@ class Caller:
         timeout_s: float,
     ) -> Response | Failure:
         """Send a request to one specific endpoint, without retries."""
+        if problem := self.config.cleartext_problem(address):  # A member advertised the address.
+            return Failure("UNAUTHENTICATED", problem, address, sent=False)
         try:
+            self._authenticate(address)
             return self.channel(address).unary(method, request, timeout_s)
+        except AttemptError as failed:
+            return failed.failure
         except grpc.RpcError as error:
             return failure_from(error, address, sent=True)
 
@@ -661,13 +724,14 @@ class Caller:
         previous cluster.
         """
         config = redirection.redirected(self._own_config)
-        if config is self.config or self._closed:
+        if config == self.config or self._closed:
             return
         with self.lock:
             self.config, self.now = config, config.clock
             # The new endpoint tracker needs the old addresses, because calls in progress still
             # refer to those addresses.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
+            self._needs_login = config.credential.needs_login
             self._budget = RetryBudget()
             self.recovery.outage.failures.clear()
             channels = list(self._channels.values())

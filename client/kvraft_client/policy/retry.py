@@ -76,6 +76,11 @@ class Failure:
         return self.reason in _UNFIT_NODE
 
     @property
+    def is_denied(self) -> bool:
+        """Whether the caller's credential is missing or wrong, or lacks a right."""
+        return self.code in ("UNAUTHENTICATED", "PERMISSION_DENIED")
+
+    @property
     def is_refusal(self) -> bool:
         """Whether nothing was listening at the endpoint."""
         return _REFUSED in self.message
@@ -407,6 +412,8 @@ class RetrySettings:
     """Timeout of one retryable attempt. Even a node without a quorum responds within 1.1 s, so
     waiting much longer is useless.
     """
+    login_s: float = 3.0
+    """Timeout of one login, which includes hashing the password."""
     reserve_s: float = 0.1
     """Minimum time that a call must have left for a rejected mutation to be retried. Capped at a
     tenth of the call's timeout.
@@ -530,6 +537,8 @@ def may_retry(failure: Failure, effect: Effect) -> bool:
     """Return whether a retry is both safe and likely to help."""
     if effect is Effect.MUTATION and failure.outcome_of(effect) is Outcome.UNKNOWN:
         return False
+    if failure.is_denied:
+        return False
     if not failure.sent:
         return True
     if failure.reason is not None:
@@ -561,6 +570,8 @@ class Attempts:
         """The failure to report. An error from the store takes precedence over a connection
         error.
         """
+        self.has_fresh_token = False
+        """Whether the client has logged in or read its token file again for this call."""
         self._unreached: dict[str, Failure] = {}
         """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False
@@ -616,6 +627,10 @@ class Attempts:
         """
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
         return min(left_s, max(usual_s, min(left_s / 2, usual_s * patience)))
+
+    def login_limit(self, now: float) -> float:
+        """Return the timeout of a login."""
+        return min(max(0.0, self.deadline - now), self._settings.login_s)
 
     def limit(self, now: float) -> float:
         """Return the timeout of the next attempt, or 0 if it is too late to send the request."""

@@ -6,8 +6,14 @@ from dataclasses import replace
 
 from kvraft_client import shared
 from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig
+from kvraft_client.credential import ANONYMOUS, Credential
 from kvraft_client.redirection import redirecting
 from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
+
+
+def _in_test(config: ClientConfig) -> Credential:
+    """Keep a credential only if it is meant for an in-memory store, which has its own users."""
+    return config.credential if config.endpoints[0].startswith(MEMORY) else ANONYMOUS
 
 
 @contextmanager
@@ -28,6 +34,7 @@ def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
             memory=NETWORK,
             network=None,
             cluster="",
+            credential=_in_test(config),
             clock=store.now,
             retry=RETRY,
             discover=False,

@@ -9,6 +9,7 @@ import pytest
 import kvraft_chaos.testing
 import kvraft_client
 from kvraft_client import (
+    access,
     actions,
     apscheduler,
     celery,
@@ -26,6 +27,7 @@ from kvraft_client.idempotency import asgi, wsgi
 
 MODULES = [
     kvraft_client,
+    access,
     actions,
     conditions,
     operations,
@@ -46,6 +48,7 @@ UNEXPORTED = [leases.Leases, async_leases.Leases]
 """Classes that users reach only through an attribute or a return value."""
 
 FACTORY_MADE = {
+    "AccessControl",
     "Announcement",
     "Call",
     "Election",
