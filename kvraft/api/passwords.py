@@ -1,7 +1,7 @@
-"""Derives keys from passwords, and slows down the guessing of passwords.
+"""Derives tokens from passwords, and slows down the guessing of passwords.
 
-A password's key is `scrypt(password, salt)`. The replicated state holds the salt and the SHA-256 of
-the key, and a login returns the key inside a token. A login therefore writes nothing.
+A password's token is `scrypt(password, salt)`. The replicated state holds the salt and the token's
+digest, and a login derives the token again. A login therefore writes nothing.
 
 The logins from one address are checked one at a time, and a failure delays that address's next
 login. Nothing blocks a name, so a stranger cannot lock a user out.
@@ -20,9 +20,11 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from kvraft.api.errors import CallError, invalid
+from kvraft.core.access_commands import Password, token_digest
 from kvraft.core.commands import Outcome, Reason
 
 PASSWORD_BYTES: Final = 1_024
+TOKEN_PREFIX: Final = b"kvr_login_"
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
 QUEUED_HASHES: Final = 32
@@ -51,18 +53,11 @@ COST: Final = Cost()
 """One hash takes 16 MiB of memory and about a quarter of a second."""
 
 
-class StoredPassword(NamedTuple):
-    """The data that the replicated state holds for a password."""
-
-    salt: bytes
-    digest: bytes
-    """The SHA-256 of the password's key."""
-
-
-def derive_key(password: bytes, salt: bytes) -> bytes:
-    """Return a password's key. The function blocks, but releases the interpreter lock."""
+def derive_token(password: bytes, salt: bytes) -> bytes:
+    """Return a password's token. The function blocks, but releases the interpreter lock."""
     log_n, r, p = salt[: len(COST)]
-    return hashlib.scrypt(password, salt=salt, n=1 << log_n, r=r, p=p, dklen=KEY_BYTES)
+    key = hashlib.scrypt(password, salt=salt, n=1 << log_n, r=r, p=p, dklen=KEY_BYTES)
+    return TOKEN_PREFIX + key.hex().encode()
 
 
 def source_of(caller: str) -> str:
@@ -79,8 +74,8 @@ class _Attempt(NamedTuple):
     name: bytes
     """A hash of the user name, because a stranger chooses the name's length."""
     password: bytes
-    stored: StoredPassword
-    key: "asyncio.Future[bytes | None]"
+    stored: Password
+    token: "asyncio.Future[bytes | None]"
 
 
 class Passwords:
@@ -91,9 +86,9 @@ class Passwords:
         self._thread = ThreadPoolExecutor(1, "passwords")
         self._hashing = 0
         self._secret = secrets.token_bytes(KEY_BYTES)
-        self._nobody = StoredPassword(self._new_salt(), b"")
-        self._keys: dict[bytes, bytes] = {}
-        """The keys of recent successful logins, by the fingerprint of their salt and password."""
+        self._nobody = Password(self._new_salt(), b"")
+        self._tokens: dict[bytes, bytes] = {}
+        """The tokens of recent successful logins, by the fingerprint of their salt and password."""
         self._regulars: dict[tuple[str, bytes], None] = {}
         """The addresses and names of recent successful logins. Each pair has its own queue."""
         self._failures: dict[str | bytes, tuple[int, float]] = {}
@@ -101,19 +96,19 @@ class Passwords:
         self._queues: dict[object, deque[_Attempt]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def hash(self, password: str) -> StoredPassword:
+    async def hash(self, password: str) -> Password:
         """Return the data to store for a new password. Raise CallError if the password is empty or
         too long, or if too many passwords are waiting.
         """
         given, salt = password.encode(), self._new_salt()
         if not 0 < len(given) <= PASSWORD_BYTES:
             raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
-        return StoredPassword(salt, hashlib.sha256(await self._derive(given, salt)).digest())
+        return Password(salt, token_digest(await self._derive(given, salt)))
 
     async def verify(
-        self, caller: str, name: str, password: str, stored: StoredPassword | None, wait_s: float
+        self, caller: str, name: str, password: str, stored: Password | None, wait_s: float
     ) -> bytes | None:
-        """Return the key of a correct password, or None for a wrong password.
+        """Return the token of a correct password, or None for a wrong password.
 
         `caller` is the client's network address. `stored` is None if the user `name` does not exist
         or cannot log in, which takes as long as a wrong password. Raises CallError (OVERLOAD) if
@@ -129,7 +124,7 @@ class Passwords:
         self._enqueue(attempt)
         try:
             async with asyncio.timeout(wait_s):
-                return await attempt.key
+                return await attempt.token
         except TimeoutError:
             raise _overloaded() from None
 
@@ -141,7 +136,7 @@ class Passwords:
             task = asyncio.create_task(self._serve(label, queue))
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
-        if len(queue) == QUEUED_LOGINS and not (oldest := queue.popleft().key).done():
+        if len(queue) == QUEUED_LOGINS and not (oldest := queue.popleft().token).done():
             oldest.set_exception(_overloaded())
         queue.append(attempt)
 
@@ -152,30 +147,30 @@ class Passwords:
         the same address.
         """
         while queue:
-            if (attempt := queue.pop()).key.done():
+            if (attempt := queue.pop()).token.done():
                 continue
             try:
-                key = await self._check(attempt)
+                token = await self._check(attempt)
             except Exception as error:  # noqa: BLE001 - `verify` raises it
-                if not attempt.key.done():
-                    attempt.key.set_exception(error)
+                if not attempt.token.done():
+                    attempt.token.set_exception(error)
             else:
-                if not attempt.key.done():
-                    attempt.key.set_result(key)
+                if not attempt.token.done():
+                    attempt.token.set_result(token)
         del self._queues[label]
 
     async def _check(self, attempt: _Attempt) -> bytes | None:
         source, name, password, stored, _ = attempt
         fingerprint = hmac.digest(self._secret, stored.salt + password, "sha256")
         try:
-            key = self._keys.get(fingerprint) or await self._derive(password, stored.salt)
+            token = self._tokens.get(fingerprint) or await self._derive(password, stored.salt)
         except CallError:  # the error reveals that this is not a remembered password
             await asyncio.sleep(DELAYS_S[-1])
             raise
-        if hmac.compare_digest(hashlib.sha256(key).digest(), stored.digest):
-            _remember(self._keys, fingerprint, key)
+        if hmac.compare_digest(token_digest(token), stored.digest):
+            _remember(self._tokens, fingerprint, token)
             _remember(self._regulars, (source, name), None)
-            return key
+            return token
         if (excess := max(self._count(source), self._count(name)) - FREE_FAILURES) > 0:
             await asyncio.sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
         return None
@@ -194,7 +189,7 @@ class Passwords:
         self._hashing += 1
         try:
             loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._thread, derive_key, password, salt)
+            return await loop.run_in_executor(self._thread, derive_token, password, salt)
         finally:
             self._hashing -= 1
 
