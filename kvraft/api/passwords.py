@@ -11,11 +11,12 @@ import asyncio
 import hashlib
 import hmac
 import secrets
-import time
+from asyncio import sleep
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import IPv6Address
+from time import monotonic
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
@@ -56,7 +57,8 @@ COST: Final = Cost()
 def derive_token(password: bytes, salt: bytes) -> bytes:
     """Return a password's token. The function blocks, but releases the interpreter lock."""
     log_n, r, p = salt[: len(COST)]
-    key = hashlib.scrypt(password, salt=salt, n=1 << log_n, r=r, p=p, dklen=KEY_BYTES)
+    unpadded = hmac.digest(salt, password, "sha256")  # scrypt would ignore trailing zero bytes
+    key = hashlib.scrypt(unpadded, salt=salt, n=1 << log_n, r=r, p=p, dklen=KEY_BYTES)
     return TOKEN_PREFIX + key.hex().encode()
 
 
@@ -165,19 +167,19 @@ class Passwords:
         try:
             token = self._tokens.get(fingerprint) or await self._derive(password, stored.salt)
         except CallError:  # the error reveals that this is not a remembered password
-            await asyncio.sleep(DELAYS_S[-1])
+            await sleep(DELAYS_S[-1])
             raise
         if hmac.compare_digest(token_digest(token), stored.digest):
             _remember(self._tokens, fingerprint, token)
             _remember(self._regulars, (source, name), None)
             return token
         if (excess := max(self._count(source), self._count(name)) - FREE_FAILURES) > 0:
-            await asyncio.sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
+            await sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
         return None
 
     def _count(self, subject: str | bytes) -> int:
         """Record a failure, and return the number of recent failures."""
-        now = time.monotonic()
+        now = monotonic()
         count, last = self._failures.get(subject, (0, now))
         count = count + 1 if now - last < FORGET_S else 1
         _remember(self._failures, subject, (count, now))

@@ -4,13 +4,13 @@ import json
 import logging
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
+from time import monotonic, time
 from typing import Final
 
 from kvraft.api.audit import Fields
@@ -89,7 +89,7 @@ class AuditOutput:
         self._queue: deque[tuple[float, Fields]] = deque()
         self._wake = threading.Event()
         self._is_closing = False
-        self._allowance, self._refilled_at = QUEUED_LINES / 2, time.monotonic()
+        self._allowance, self._refilled_at = QUEUED_LINES / 2, monotonic()
         # Each of the two counters is changed by one thread only.
         self._not_queued = self._not_written = 0
         self._last_drop = -inf, ""
@@ -105,13 +105,13 @@ class AuditOutput:
 
     def put(self, fields: Fields, *, is_frequent: bool) -> None:
         """Queue a line without waiting."""
-        now = time.monotonic()
+        now = monotonic()
         if len(self._queue) >= (QUEUED_LINES // 2 if is_frequent else QUEUED_LINES):
             self._last_drop = now, "the output is too slow"
         elif is_frequent and not self._spend_allowance(now):
             self._last_drop = now, f"more than {FREQUENT_PER_S} refusals and logins a second"
         else:
-            self._queue.append((time.time(), fields))
+            self._queue.append((time(), fields))
             self._wake.set()
             return
         self._not_queued += 1
@@ -125,7 +125,7 @@ class AuditOutput:
         return True
 
     def problems(self) -> Iterator[Problem]:
-        now, (dropped_at, why) = time.monotonic(), self._last_drop
+        now, (dropped_at, why) = monotonic(), self._last_drop
         if now - self._busy_since >= STALL_S:
             why = f"a write has been blocked for more than {STALL_S:.0f} s"
         elif self._failure:
@@ -152,11 +152,11 @@ class AuditOutput:
             for _ in range(len(self._queue)):
                 if not self._write(self._line(*self._queue.popleft())):
                     self._not_written += 1
-                    self._last_drop = time.monotonic(), self._failure
-            is_due = is_last or time.monotonic() - reported_at >= RETRY_S
+                    self._last_drop = monotonic(), self._failure
+            is_due = is_last or monotonic() - reported_at >= RETRY_S
             if is_due and (lost := self.dropped - reported):
-                reported_at = time.monotonic()
-                if self._write(self._line(time.time(), {"event": "dropped", "lines": lost})):
+                reported_at = monotonic()
+                if self._write(self._line(time(), {"event": "dropped", "lines": lost})):
                     reported += lost
             if is_last:
                 self._file.close()
@@ -171,7 +171,7 @@ class AuditOutput:
 
     def _write(self, line: bytes | None) -> bool:
         """Write a line, or with None only open the file. Return whether that has succeeded."""
-        before, self._busy_since = self._failure, time.monotonic()
+        before, self._busy_since = self._failure, monotonic()
         try:
             if line is None:
                 self._file.follow_path()

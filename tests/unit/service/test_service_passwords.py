@@ -1,0 +1,221 @@
+"""Passwords are hashed off the event loop, and guessing is slow without locking anybody out."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+import pytest_asyncio
+
+from kvraft.api import passwords
+from kvraft.api.errors import CallError
+from kvraft.api.passwords import Cost, Passwords, source_of
+from kvraft.core.access_commands import token_digest
+from kvraft.core.commands import Reason
+
+pytestmark = pytest.mark.asyncio
+
+CHEAP = Cost(1, 1, 1)
+HOME, ELSEWHERE = "192.0.2.1:5000", "192.0.2.2:5000"
+PATIENT_S = 60
+
+
+class Bench:
+    """A `Passwords` with a cheap hash, whose hashes and delays a test can see and hold back."""
+
+    def __init__(self, monkeypatch):
+        self.passwords, self.hashes, self.delays = Passwords(CHEAP), [], []
+        self.may_hash, self._delays_end = threading.Event(), asyncio.Semaphore(0)
+        self.may_hash.set()
+        self.holds_delays = False
+        derive, self._sleep = passwords.derive_token, asyncio.sleep
+
+        def observed(password, salt):
+            self.hashes.append((password, salt[: len(CHEAP)], threading.get_ident()))
+            assert self.may_hash.wait(PATIENT_S)
+            return derive(password, salt)
+
+        async def delay(seconds):
+            self.delays.append(seconds)
+            if self.holds_delays:
+                await self._delays_end.acquire()
+
+        monkeypatch.setattr(passwords, "derive_token", observed)
+        monkeypatch.setattr(passwords, "sleep", delay)
+
+    def end_delay(self):
+        self._delays_end.release()
+
+    def login(self, password, caller=HOME, name="ann", wait_s=PATIENT_S):
+        stored = self.stored if name == "ann" else None
+        return asyncio.create_task(self.passwords.verify(caller, name, password, stored, wait_s))
+
+    async def until(self, condition):
+        async with asyncio.timeout(PATIENT_S):
+            while not condition():
+                await self._sleep(0.001)
+
+    async def start_a_delay(self, caller, name="ann"):
+        """Fail until a failure is being delayed, and return that login."""
+        for _ in range(passwords.FREE_FAILURES):
+            await self.login("guess", caller, name)
+        self.holds_delays = True
+        delayed = self.login("guess", caller, name)
+        await self.until(lambda: self.delays)
+        return delayed
+
+
+@pytest_asyncio.fixture
+async def bench(monkeypatch):
+    bench = Bench(monkeypatch)
+    bench.stored = await bench.passwords.hash("right")
+    bench.hashes.clear()
+    yield bench
+    bench.may_hash.set()
+    for _ in bench.delays:
+        bench.end_delay()
+
+
+async def test_another_node_derives_the_same_token_at_the_stored_cost(bench):
+    token = await bench.login("right")
+
+    assert token_digest(token) == bench.stored.digest
+    assert await Passwords().verify(HOME, "ann", "right", bench.stored, PATIENT_S) == token
+    assert (await bench.passwords.hash("right")).digest != bench.stored.digest
+
+
+@pytest.mark.parametrize("wrong", ["", "Right", "right ", "right" + "x" * 5_000])
+async def test_a_wrong_password_gives_no_token(bench, wrong):
+    assert await bench.login("right")
+    assert await bench.login(wrong) is None
+
+
+async def test_the_stored_digest_and_the_token_are_no_passwords(bench):
+    token = await bench.login("right")
+
+    assert await bench.login(token.decode()) is None
+    assert await bench.login(bench.stored.digest.hex()) is None
+
+
+@pytest.mark.parametrize("password", ["", "x" * 1_025])
+async def test_an_unusable_new_password_is_refused_without_being_repeated(bench, password):
+    with pytest.raises(CallError) as raised:
+        await bench.passwords.hash(password)
+
+    assert raised.value.reason is Reason.INVALID
+    assert "xxx" not in raised.value.message
+
+
+async def test_a_password_is_not_padded_with_zeros(bench):
+    assert await bench.login("right\0") is None
+
+
+async def test_a_burst_of_logins_needs_one_hash_on_another_thread(bench):
+    tokens = await asyncio.gather(*(bench.login("right") for _ in range(200)))
+
+    assert len(set(tokens)) == 1
+    assert tokens[0]
+    assert [thread == threading.get_ident() for *_, thread in bench.hashes] == [False]
+
+
+async def test_a_remembered_password_ends_with_a_new_one(bench):
+    assert await bench.login("right")
+    bench.stored = await bench.passwords.hash("new")
+
+    assert await bench.login("right") is None
+
+
+async def test_an_unknown_name_costs_the_same_hashes_and_delays(bench):
+    for _ in range(9):
+        assert await bench.login("guess") is None
+    known = bench.hashes[:], bench.delays[:]
+    del bench.hashes[:], bench.delays[:]
+    for _ in range(9):
+        assert await bench.login("guess", ELSEWHERE, "nobody") is None
+
+    assert (bench.hashes, bench.delays) == known
+    assert bench.delays == [0.125, 0.25, 0.5, 1, 1, 1]
+
+
+async def test_failures_add_up_by_name_and_by_address(bench):
+    for number in range(4):
+        await bench.login("guess", f"198.51.100.{number}:1")
+    assert bench.delays == [0.125]
+
+    for number in range(4):
+        await bench.login("guess", f"192.0.2.9:{number}", f"user{number}")
+    assert bench.delays == [0.125, 0.125]
+
+
+async def test_failures_are_forgotten(bench, monkeypatch):
+    for _ in range(passwords.FREE_FAILURES):
+        await bench.login("guess")
+    later = time.monotonic() + passwords.FORGET_S
+    monkeypatch.setattr(passwords, "monotonic", lambda: later)
+    await bench.login("guess")
+
+    assert bench.delays == []
+
+
+async def test_guesses_from_elsewhere_do_not_delay_the_user(bench):
+    await bench.start_a_delay(ELSEWHERE)
+
+    assert await bench.login("right")
+
+
+async def test_guesses_at_other_names_do_not_delay_a_user_at_the_same_address(bench):
+    assert await bench.login("right")
+    await bench.start_a_delay(HOME, "nobody")
+
+    assert await bench.login("right")
+
+
+async def test_a_user_overtakes_the_guesses_at_its_name_from_its_own_address(bench):
+    await bench.start_a_delay(HOME)
+    guesses = [bench.login("guess") for _ in range(passwords.QUEUED_LOGINS)]
+    user = bench.login("right")
+    with pytest.raises(CallError):  # the queue is full, so the oldest guess is dropped
+        await guesses[0]
+    bench.end_delay()
+
+    assert await user
+    assert not any(guess.done() for guess in guesses[1:])
+    for guess in guesses:
+        guess.cancel()
+
+
+async def test_hanging_up_does_not_make_the_remembered_password_quick_to_guess(bench):
+    assert await bench.login("right")
+    (await bench.start_a_delay(HOME)).cancel()
+
+    with pytest.raises(CallError) as raised:
+        await bench.login("right", wait_s=0.02)
+    assert raised.value.reason is Reason.OVERLOAD
+
+
+async def test_hashes_run_one_at_a_time_from_a_bounded_queue(bench):
+    assert await bench.login("right")
+    bench.may_hash.clear()
+    count = passwords.QUEUED_HASHES + 2
+    *queued, excess = (bench.login("guess", f"198.51.100.{n}:1", f"u{n}") for n in range(count))
+
+    with pytest.raises(CallError) as raised:
+        await excess
+    assert (raised.value.reason, bench.delays) == (Reason.OVERLOAD, [1])
+    assert await bench.login("right")
+    assert len(bench.hashes) <= 2
+    bench.may_hash.set()
+    assert set(await asyncio.gather(*queued)) == {None}
+
+
+@pytest.mark.parametrize(
+    "callers",
+    [
+        ("192.0.2.1:1", "ipv4:192.0.2.1:2", "::ffff:192.0.2.1:3"),
+        ("2001:db8::1:1", "ipv6:%5B2001:db8::2%5D:2", "[2001:db8::3]:3"),
+    ],
+)
+async def test_a_source_is_an_address_or_an_ipv6_network(callers):
+    (source,) = set(map(source_of, callers))
+
+    assert source not in (source_of(ELSEWHERE), source_of("2001:db8:0:1::1:1"))
