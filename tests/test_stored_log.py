@@ -15,7 +15,8 @@ Release 0.3.0 wrote `stored_log_4.txt` and `stored_state_4.txt`: a log with all 
 version 4, and the state after it. Never write these two files again.
 
 `stored_log_5.txt` and `stored_state_5.txt` do the same for the commands of etcd's API. The log is
-the output of `random_log(700, 5)`. Never write them again once release 0.4.0 is out.
+the output of `random_log(700, 5)`. The two files that end in `_5_access.txt` cover users and
+quotas, and come from `access_log()`. Never write these four again once release 0.4.0 is out.
 """
 
 import os
@@ -26,7 +27,8 @@ from typing import get_args
 from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
-from kvraft.core.commands import ENTRY_VERSION, decode_entry
+from kvraft.core.access_commands import AccessCommand, Mode
+from kvraft.core.commands import ENTRY_VERSION, decode_entry, unwrapped
 from kvraft.core.etcd_commands import EtcdCommand
 
 LOG = Path(__file__).parent / "stored_log.txt"
@@ -81,3 +83,15 @@ def test_a_state_of_version_5_is_read_and_written_unchanged():
     assert max(lease.ttl_ms for lease in leases) > machine.limits.ttl_max_ms, "one is of etcd's API"
     assert digest(machine)[:16] == LOG_5.read_text().split()[-1]
     assert encoding(machine) == stored
+
+
+def test_a_log_and_a_state_with_users_stay_the_same():
+    lines = LOG.with_stem("stored_log_5_access").read_text().splitlines()
+    entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
+    kinds = {type(unwrapped(each)) for entry in entries for each in entry.commands}
+    assert kinds >= set(get_args(AccessCommand))
+    assert first_difference(lines) is None
+    stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
+    machine = loaded(stored)
+    assert (machine.access.mode, machine.access.by_token(b"1").user) == (Mode.ON, "bob")
+    assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)

@@ -8,6 +8,8 @@ from itertools import chain
 from struct import Struct
 from typing import NamedTuple
 
+from kvraft.core.access import Access
+from kvraft.core.access_snapshot import ACCESS_HEAD, QUOTA_WITH_USE, USER, encode_role
 from kvraft.core.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
@@ -22,11 +24,12 @@ from kvraft.core.commands import (
 )
 from kvraft.core.deduplication import Deduplication, split_sequence
 from kvraft.core.history import NO_FLOOR, History
-from kvraft.core.keyspace import K, Keyspace, Table, TableView, V
+from kvraft.core.keyspace import K, Keyspace, Owners, Table, TableView, V
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.leases import LeaseRecord
 from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
 from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_lock_request
+from kvraft.core.quotas import Quota
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
@@ -64,6 +67,14 @@ class Section(IntEnum):
     ENDED_PLACES = 13
     """Finished lock requests, sorted by the time at which they are forgotten and then by ID."""
     GUARDS = 14
+    ACCESS = 15
+    """The mode, roles and users. This section and the next four are omitted while they are empty,
+    so a state of an older cluster version keeps its encoding.
+    """
+    LEASE_OWNERS = 16
+    SESSION_OWNERS = 17
+    PLACE_OWNERS = 18
+    QUOTAS = 19
     END = 255
     """An empty final section, which proves that the state was not truncated."""
 
@@ -84,6 +95,13 @@ LIMITS_WITH_STATE = 4
 """Format version of the snapshot's LIMITS section if it includes the storage quota."""
 HISTORY_WITH_FLOOR = 2
 """Format version of the HISTORY section if it includes the compaction floor of etcd's API."""
+HISTORY_WITH_ORIGINS = 3
+"""Format version of the HISTORY section if any event has a user or a wall-clock time. The head
+always includes the floor, and each event begins with an `ORIGIN` and the user's name.
+"""
+KEY_OUTCOMES_WITH_USERS = 2
+"""Format version of the KEY_OUTCOMES section if each result begins with a user ID."""
+OWNER_SECTIONS = (Section.LEASE_OWNERS, Section.SESSION_OWNERS, Section.PLACE_OWNERS)
 
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
@@ -96,6 +114,8 @@ SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
 SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, result size
 KEY_OUTCOME = Struct("<2qBI")  # a stored result: completion time, revision, key and result sizes
 EVENT = Struct("<2qBHi")  # an event: revision, time, cause, key size, size of the previous value
+ORIGIN = Struct("<qB")  # an event's wall-clock time, and the size of its user's name
+OWNER = Struct("<3q")  # the ID of a lease, session or lock request; user ID; credential ID
 BEFORE = Struct("<4q")  # a key's previous create and mod revisions, version and lease ID
 ABSENT = -1
 """Stored as the size of an event's previous value if the key did not exist before."""
@@ -149,7 +169,9 @@ def _limits(limits: ApplyLimits) -> bytes:
     return section(Section.LIMITS, head + I64.pack(limits.state_bytes), LIMITS_WITH_STATE)
 
 
-def _history_head(count: int, floor: int) -> bytes:
+def _history_head(count: int, floor: int, *, has_origins: bool) -> bytes:
+    if has_origins:
+        return section(Section.HISTORY, I64.pack(count) + I64.pack(floor), HISTORY_WITH_ORIGINS)
     if floor == NO_FLOOR:
         return section(Section.HISTORY, I64.pack(count))
     return section(Section.HISTORY, I64.pack(count) + I64.pack(floor), HISTORY_WITH_FLOOR)
@@ -183,6 +205,9 @@ class FrozenState:
         lock_requests: Table[int, LockRequest],
         ended: Table[int, EndedRecord],
         guards: tuple[GuardPrefix, ...],
+        access: Access,
+        owners: tuple[Owners, Owners, Owners],
+        quotas: tuple[Quota, ...],
     ) -> None:
         self.index, self.revision = counters.applied_index, counters.revision
         self.state_bytes = keyspace.size_bytes
@@ -196,7 +221,11 @@ class FrozenState:
             )
         )
         self._invariants = invariants
-        self._guards = guards
+        self._guards, self._quotas = guards, quotas
+        self._access = (access.mode, access.revision, access.next_id)
+        self._roles, self._users = access.roles.copy(), access.users.copy()
+        self._has_origins = history.attributed > history.compacted_revision
+        self._keys_have_users = deduplication.outcomes.has_users
         self._events, self._floor = history.freeze(), history.floor
         self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
         self._leases = self._freeze(leases)
@@ -206,6 +235,7 @@ class FrozenState:
         self._keyed = self._freeze(deduplication.outcomes.keyed)
         self._lock_requests = self._freeze(lock_requests)
         self._ended = self._freeze(ended)
+        self._owners = [self._freeze(each) for each in owners]
 
     def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
         view = table.freeze()
@@ -228,6 +258,7 @@ class FrozenState:
             self._history_pieces(),
             self._lock_request_pieces(),
             self._guard_pieces(),
+            self._access_pieces(),
             (section(Section.END, b""),),
         ):
             for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
@@ -279,11 +310,16 @@ class FrozenState:
                 SESSION_OUTCOME.pack(*split_sequence(number), revision, len(packed)) + packed
                 for number, (revision, packed) in sequences
             )
-        yield section(Section.KEY_OUTCOMES, I64.pack(len(self._keyed)))
+        has_users = self._keys_have_users
+        version = KEY_OUTCOMES_WITH_USERS if has_users else None
+        yield section(Section.KEY_OUTCOMES, I64.pack(len(self._keyed)), version)
         for keyed in self._keyed.chunks():
             yield from _joined(
-                KEY_OUTCOME.pack(completed_ms, revision, len(key), len(packed)) + key + packed
-                for _, (key, completed_ms, revision, packed, _) in keyed
+                (I64.pack(user_id) if has_users else b"")
+                + KEY_OUTCOME.pack(completed_ms, revision, len(key), len(packed))
+                + key
+                + packed
+                for _, (key, completed_ms, revision, packed, user_id) in keyed
             )
 
     def _invariant_pieces(self) -> Iterator[bytes]:
@@ -291,11 +327,17 @@ class FrozenState:
         yield from _joined(sized(U32, INVARIANT.encode(each)) for each in self._invariants)
 
     def _history_pieces(self) -> Iterator[bytes]:
-        yield _history_head(len(self._events), self._floor)
+        yield _history_head(len(self._events), self._floor, has_origins=self._has_origins)
         for chunk, offsets in self._events.pieces():
             parts: list[bytes] = []
             size = 0
+            origins = chunk.origins(offsets) if self._has_origins else None
             for revision, time_ms, cause, key, before in chunk.replaced(offsets):
+                if origins is not None:
+                    unix_ms, user = next(origins)
+                    name = user.encode()
+                    parts += (ORIGIN.pack(unix_ms, len(name)), name)
+                    size += ORIGIN.size + len(name)
                 if before is None:
                     parts += (EVENT.pack(revision, time_ms, cause, len(key), ABSENT), key)
                 else:
@@ -324,6 +366,23 @@ class FrozenState:
     def _guard_pieces(self) -> Iterator[bytes]:
         yield section(Section.GUARDS, U32.pack(len(self._guards)))
         yield from _joined(sized(U32, GUARD.encode(guard)) for guard in self._guards)
+
+    def _access_pieces(self) -> Iterator[bytes]:
+        roles, users = self._roles, self._users
+        mode, revision, next_id = self._access
+        if revision:
+            head = ACCESS_HEAD.pack(mode, revision, next_id, len(roles), len(users))
+            yield section(Section.ACCESS, head)
+            yield from _joined(sized(U32, encode_role(it, roles[it])) for it in sorted(roles))
+            yield from _joined(sized(U32, USER.encode(users[it])) for it in sorted(users))
+        for kind, owners in zip(OWNER_SECTIONS, self._owners, strict=True):
+            if owners:
+                yield section(kind, U32.pack(len(owners)))
+                for chunk in owners.chunks():
+                    yield b"".join([OWNER.pack(item_id, *owner) for item_id, owner in chunk])
+        if self._quotas:
+            yield section(Section.QUOTAS, U32.pack(len(self._quotas)))
+            yield from _joined(sized(U32, QUOTA_WITH_USE.encode(it)) for it in self._quotas)
 
 
 def state_hash(state: FrozenState) -> Iterator[str | None]:

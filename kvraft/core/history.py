@@ -137,6 +137,11 @@ class Chunk:
         columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
         return zip(*[column[part] for column in columns], strict=True)
 
+    def origins(self, offsets: range) -> Iterator[tuple[int, str]]:
+        """Iterate over the wall-clock times and the users of events."""
+        part = slice(offsets.start, offsets.stop)
+        return zip(self.unix_times[part], self.users[part], strict=True)
+
     def size_of(self, start: int, end: int) -> int:
         """Return the estimated memory use of the events with start <= offset < end."""
         if end - start == 1:

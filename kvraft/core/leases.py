@@ -66,6 +66,10 @@ class Leases:
         """Return whether a live lease was created by a write with `ttl_ms`."""
         return self.live(lease_id)[2] is not None
 
+    def granted(self, lease_id: int) -> bool:
+        """Return whether a lease exists and is not implicit."""
+        return self.get(lease_id) is not None and not self.is_implicit(lease_id)
+
     def keys_of(self, lease_id: int) -> list[bytes]:
         """Return the sorted keys of a live lease."""
         return sorted(self.attached(lease_id))

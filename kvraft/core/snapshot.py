@@ -1,9 +1,11 @@
 """Incrementally decodes and validates a snapshot of the state."""
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import replace
 from struct import Struct
 
+from kvraft.core.access import Access
+from kvraft.core.access_snapshot import LoadedAccess, read_quota
 from kvraft.core.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
@@ -27,15 +29,19 @@ from kvraft.core.frozen import (
     COUNTERS,
     EVENT,
     HISTORY_WITH_FLOOR,
+    HISTORY_WITH_ORIGINS,
     IMPLICIT,
     KEY,
     KEY_OUTCOME,
+    KEY_OUTCOMES_WITH_USERS,
     LEASE,
     LIMITS_WITH_STATE,
     MAGIC,
     MEMBERS_WITH_CONFIGURATION,
     MEMBERS_WITH_REPLACEMENTS,
     OF_ETCD,
+    ORIGIN,
+    OWNER,
     SECTION_HEADER,
     SESSION,
     SESSION_OUTCOME,
@@ -45,8 +51,8 @@ from kvraft.core.frozen import (
     Section,
     state_hash,
 )
-from kvraft.core.history import Cause, Chunk, Event, History, Revision
-from kvraft.core.keyspace import Keyspace, Record
+from kvraft.core.history import NO_FLOOR, Cause, Chunk, Event, History, Revision
+from kvraft.core.keyspace import Keyspace, Owners, Record
 from kvraft.core.layouts import (
     I64,
     TEXT_8,
@@ -68,6 +74,7 @@ from kvraft.core.locks import (
     read_lock_request,
 )
 from kvraft.core.machine import StateMachine
+from kvraft.core.quotas import Quota
 from kvraft.core.results import Ending
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 
@@ -150,18 +157,20 @@ class LoadedDeduplication:
         elif sequence < session[0]:
             outcomes.drop_below(session_id, session[0])
 
-    def load_key(self, completed_ms: int, revision: int, key: bytes, packed: bytes) -> None:
+    def load_key(
+        self, completed_ms: int, revision: int, key: bytes, packed: bytes, user_id: int
+    ) -> None:
         if not self._last_ms <= completed_ms <= self._counters.cluster_time_ms:
             raise CodecError(
                 f"corrupt snapshot: the result stored at {completed_ms} ms is out of order"
             )
         self._last_ms = completed_ms
-        if not key or self.deduplication.outcomes.of_key(key) is not None:
+        if not key or self.deduplication.outcomes.has_key(key, user_id):
             raise CodecError(
                 f"corrupt snapshot: idempotency key {key!r} is empty or has two results"
             )
         self._check(revision, packed)
-        self.deduplication.outcomes.add_key(key, completed_ms, revision, packed)
+        self.deduplication.outcomes.add_key(key, completed_ms, revision, packed, user_id)
 
     def _check(self, revision: int, packed: bytes) -> None:
         if not 0 <= revision <= self._counters.revision:
@@ -188,7 +197,15 @@ class LoadedHistory:
         self._open = 0  # number of keys whose latest event does not match the current record
         self._reached = 0  # number of keys whose latest event agrees with their current state
         self._last = (counters.compacted_revision, 0)
+        self._users: dict[bytes, str] = {}  # events share one string for each user
+        self._origin = ("", 0)
         self._latest: dict[bytes, tuple[Chunk, int]] = {}  # location of each key's latest event
+
+    def load_origin(self, unix_ms: int, name: bytes) -> None:
+        """Set the wall-clock time and the user of the next event."""
+        if name not in self._users:
+            self._users[name] = Reader(name, "event").text(len(name))
+        self._origin = (self._users[name], unix_ms)
 
     def load(
         self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
@@ -211,7 +228,9 @@ class LoadedHistory:
             )
         self._count(revision, before, live, 1)
         event = Event(key, live, before, Cause(cause))
-        self._latest[key] = self.history.load(Revision(revision, time_ms, (event,)), latest)
+        self._latest[key] = self.history.load(
+            Revision(revision, time_ms, (event,), *self._origin), latest
+        )
 
     def load_floor(self, floor: int) -> None:
         if not 0 <= floor <= self._counters.revision:
@@ -353,7 +372,8 @@ _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
     Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION, MEMBERS_WITH_REPLACEMENTS),
     Section.LIMITS: (LIMITS_WITH_STATE,),
-    Section.HISTORY: (HISTORY_WITH_FLOOR,),
+    Section.KEY_OUTCOMES: (KEY_OUTCOMES_WITH_USERS,),
+    Section.HISTORY: (HISTORY_WITH_FLOOR, HISTORY_WITH_ORIGINS),
 }
 _HEAD_BYTES = 1 << 17
 """Maximum size of a snapshot section's metadata; enough for 255 members with 255-byte names."""
@@ -425,6 +445,12 @@ class StateLoader:
         history = yield from self._history(LoadedHistory(counters, keyspace, recent))
         locks = yield from self._lock_requests(LoadedLockRequests(counters, leases.leases))
         guards = yield from self._guards()
+        access = yield from self._access()
+        sessions, requests = deduplication.sessions, locks.lock_requests
+        yield from self._owners(Section.LEASE_OWNERS, leases.leases.owners, leases.leases.granted)
+        yield from self._owners(Section.SESSION_OWNERS, sessions.owners, sessions.get)
+        yield from self._owners(Section.PLACE_OWNERS, requests.owners, requests.table.get)
+        quotas = yield from self._quotas(keyspace)
         (yield from self._section(Section.END)).finish()
         self._loaded = StateMachine(
             counters,
@@ -442,7 +468,24 @@ class StateLoader:
             lock_requests=locks.lock_requests,
             ended=locks.ended,
             guards=guards,
+            access=access,
+            quotas=quotas,
         )
+
+    def _peek(self) -> Generator[int, None, tuple[int, int]]:
+        """Return the kind and the version of the next section, without consuming its header."""
+        header = yield from self._take(SECTION_HEADER.size)
+        self._offset -= SECTION_HEADER.size
+        return header[0], header[1]
+
+    def _optional(self, expected: Section) -> Generator[int, None, range]:
+        """Return the items of a section that is omitted while it is empty."""
+        if (yield from self._peek())[0] != expected:
+            return range(0)
+        items = yield from self._count(expected, U32)
+        if not items:
+            raise CodecError(f"corrupt snapshot: section {expected.name} is empty")
+        return items
 
     def _section(self, expected: Section) -> Generator[int, None, Reader]:
         header = yield from self._take(SECTION_HEADER.size)
@@ -508,11 +551,15 @@ class StateLoader:
             session_id, sequence, revision, size = SESSION_OUTCOME.unpack(head)
             packed = yield from self._bounded(size)
             loaded.load_sequence(session_id, sequence, revision, packed)
+        has_users = (yield from self._peek())[1] == KEY_OUTCOMES_WITH_USERS
         for _ in (yield from self._count(Section.KEY_OUTCOMES, I64)):
+            user_id = I64.unpack((yield from self._take(I64.size)))[0] if has_users else 0
             head = yield from self._take(KEY_OUTCOME.size)
             completed_ms, revision, key_size, size = KEY_OUTCOME.unpack(head)
             key = yield from self._take(key_size)
-            loaded.load_key(completed_ms, revision, key, (yield from self._bounded(size)))
+            loaded.load_key(completed_ms, revision, key, (yield from self._bounded(size)), user_id)
+        if has_users != loaded.deduplication.outcomes.has_users:
+            raise CodecError("corrupt snapshot: section KEY_OUTCOMES announces users, but has none")
         return loaded.deduplication
 
     def _invariants(self) -> Generator[int, None, list[SetInvariant]]:
@@ -531,11 +578,17 @@ class StateLoader:
         return rows
 
     def _history(self, loaded: LoadedHistory) -> Generator[int, None, History]:
+        has_origins = (yield from self._peek())[1] == HISTORY_WITH_ORIGINS
         section = yield from self._section(Section.HISTORY)
         count = section.number(I64)
-        if section.end == 2 * I64.size:
-            loaded.load_floor(section.number(I64))
+        if has_origins or section.end == 2 * I64.size:
+            floor = section.number(I64)
+            if not has_origins or floor != NO_FLOOR:
+                loaded.load_floor(floor)
         for _ in _items(section, count):
+            if has_origins:
+                unix_ms, size = ORIGIN.unpack((yield from self._take(ORIGIN.size)))
+                loaded.load_origin(unix_ms, (yield from self._take(size)))
             head = yield from self._take(EVENT.size)
             revision, time_ms, cause, key_size, size = EVENT.unpack(head)
             before: Record | None = None
@@ -584,6 +637,34 @@ class StateLoader:
                 )
             guards.append(guard)
         return guards
+
+    def _access(self) -> Generator[int, None, Access]:
+        if (yield from self._peek())[0] != Section.ACCESS:
+            return Access()
+        loaded = LoadedAccess((yield from self._section(Section.ACCESS)))
+        for _ in range(loaded.role_count):
+            loaded.load_role((yield from self._item("role")))
+        for _ in range(loaded.user_count):
+            loaded.load_user((yield from self._item("user")))
+        return loaded.access
+
+    def _owners(
+        self, kind: Section, owners: Owners, find: Callable[[int], object]
+    ) -> Generator[int, None, None]:
+        last = 0
+        for _ in (yield from self._optional(kind)):
+            item_id, user_id, credential = OWNER.unpack((yield from self._take(OWNER.size)))
+            if item_id <= last or not user_id or not find(item_id):
+                raise CodecError(f"corrupt snapshot: item {item_id} in {kind.name} is invalid")
+            owners.put(item_id, (user_id, credential))
+            last = item_id
+
+    def _quotas(self, keyspace: Keyspace) -> Generator[int, None, list[Quota]]:
+        quotas: list[Quota] = []
+        for _ in (yield from self._optional(Section.QUOTAS)):
+            reader = yield from self._item("quota")
+            quotas.append(read_quota(reader, keyspace, quotas[-1] if quotas else None))
+        return quotas
 
     def _item(self, subject: str) -> Generator[int, None, Reader]:
         size = U32.unpack((yield from self._take(U32.size)))[0]

@@ -478,6 +478,13 @@ class State:
             lock_requests=self._lock_requests.table,
             ended=self._ended.table,
             guards=self._guards.rows(),
+            access=self.access,
+            owners=(
+                self._leases.owners,
+                self._deduplication.sessions.owners,
+                self._lock_requests.owners,
+            ),
+            quotas=self._quotas.rows(),
         )
 
     def successor(self, *, index: int, leap: int) -> Self:
@@ -486,6 +493,7 @@ class State:
         The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
         Sessions, active lock requests and the history are dropped, so old watches cannot resume.
         Idempotency keys and finished lock requests are kept, because clients may still retry them.
+        Users, roles, the access mode and quotas are kept too.
         """
         old = self._counters()
         self._leases.next_id += leap

@@ -72,7 +72,7 @@ class Driver:
         memory_limit: int,
     ) -> None:
         self.now = partial(time.clock_gettime, _CLOCK)
-        self.random = random.random
+        self.random, self.unix_time = random.random, time.time
         self.event = log_event
         self._loop = asyncio.get_running_loop()
         self._tick_s = tick_ms / 1000

@@ -172,7 +172,7 @@ class InMemoryEnvironment:
     """The clock and the event loop of the in-memory replica."""
 
     def __init__(self, replica: Replica, log: Log) -> None:
-        self.random = random.random
+        self.random, self.unix_time = random.random, time.time
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._mark = (0.0, time.monotonic())

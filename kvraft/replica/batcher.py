@@ -156,6 +156,7 @@ class Batcher:
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
         throttle: Throttle,
+        unix_ms: Callable[[], int],
     ) -> None:
         """Create an empty command queue.
 
@@ -168,6 +169,7 @@ class Batcher:
         self._may_still_gather = may_gather
         self._wake = wake
         self._throttle = throttle
+        self._unix_ms = unix_ms
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
         """High-priority commands, such as keepalives, which are proposed before all others."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
@@ -343,8 +345,10 @@ class Batcher:
             batch = [nonce, *batch]
         commands = tuple([waiting.command for waiting in batch])
         encoded = [waiting.encoded for waiting in batch]
-        payload = assemble_entry(stamp_ms, encoded, rebinds=rebinds(commands))
-        entry = Entry(stamp_ms, commands)
+        entry = Entry(stamp_ms, commands, self._unix_ms())
+        payload = assemble_entry(
+            stamp_ms, encoded, rebinds=rebinds(commands), unix_ms=entry.unix_ms
+        )
         flight = InFlightEntry(payload, entry, batch, now)
         self._in_flight.append(flight)
         self.entries += 1

@@ -43,7 +43,7 @@ from kvraft.core.results import (
     UpgradeResult,
 )
 from kvraft.core.validation import validate
-from kvraft.core.versions import FIRST_VERSION, LARGE_VALUES_SINCE, NEWEST_VERSION
+from kvraft.core.versions import ACCESS_SINCE, FIRST_VERSION, LARGE_VALUES_SINCE, NEWEST_VERSION
 from kvraft.problems import Problem
 from kvraft.replica.batcher import (
     AppliedBatch,
@@ -178,6 +178,10 @@ class Readers:
 class Environment(Alarm, Protocol):
     """The clock, random numbers, event loop and files that the replica uses."""
 
+    def unix_time(self) -> float:
+        """Return the wall-clock time in seconds. It can jump, so it must not measure durations."""
+        ...
+
     def random(self) -> float:
         """Return a random number in [0, 1)."""
         ...
@@ -270,6 +274,7 @@ class Replica:
             may_gather=lambda command: will_queue(command, self.machine),
             wake=environment.wake,
             throttle=self._throttle,
+            unix_ms=self._entry_unix_ms,
         )
         self._readers = Readers(consensus, limits, self.timings)
         self._forwarder = Forwarder(consensus, limits, first_id)
@@ -786,6 +791,12 @@ class Replica:
         return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
 
     # -- internal methods
+
+    def _entry_unix_ms(self) -> int:
+        """Return the wall-clock time for a new entry, or 0 while older nodes cannot decode it."""
+        if self.machine.version < ACCESS_SINCE:
+            return 0
+        return int(self._environment.unix_time() * 1000)
 
     def _decode(self, payload: bytes) -> Entry:
         """Decode a log entry. The simulator overrides this to decode once for all nodes."""

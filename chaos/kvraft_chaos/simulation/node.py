@@ -407,6 +407,10 @@ class Process:
     def counters(self) -> Mapping[str, int]:
         return {"fsyncs": self.wal.fsyncs}
 
+    def unix_time(self) -> float:
+        """Return a wall-clock time that follows the node's own clock, so the nodes disagree."""
+        return 1_800_000_000 + self.now()
+
     def open_backup(self) -> BackupReader:
         return Backup(self._store)
 

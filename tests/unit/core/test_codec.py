@@ -126,7 +126,7 @@ def test_changes_of_members_can_be_read_from_an_entry():
 @pytest.mark.parametrize(
     ("offset", "byte", "needed"),
     [
-        (0, 42, f"type 42, version 2, flags 0x00.: it needs version {NEWEST_VERSION + 1}"),
+        (0, 99, f"type 99, version 2, flags 0x00.: it needs version {NEWEST_VERSION + 1}"),
         (1, 9, "version 9, flags 0x00.: it needs version 9"),
         (2, 4, f"flags 0x04.: it needs version {NEWEST_VERSION + 1}"),
     ],
@@ -142,7 +142,7 @@ def test_an_unknown_command_names_the_version_it_needs(offset, byte, needed):
     ("offset", "byte", "needed"),
     [
         (0, 99, "entry .version 99, .* needs version 99"),
-        (1, 4, f"flags 0x04.: it needs version {ENTRY_VERSION + 1}"),
+        (1, 8, f"flags 0x08.: it needs version {ENTRY_VERSION + 1}"),
     ],
 )
 def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):

@@ -30,6 +30,7 @@ from core_states import (
     with_locks,
 )
 
+from kvraft.core.access_commands import AddUser, SetQuota
 from kvraft.core.commands import (
     Bootstrap,
     GuardPrefix,
@@ -75,9 +76,14 @@ def test_a_snapshot_has_these_sections():
         "PLACES",
         "ENDED_PLACES",
         "GUARDS",
+        "ACCESS",
+        "LEASE_OWNERS",
+        "SESSION_OWNERS",
+        "PLACE_OWNERS",
+        "QUOTAS",
         "END",
     ]
-    assert sections_of(encoding(StateMachine())) == list(Section)
+    assert sections_of(encoding(StateMachine())) == [*list(Section)[:14], Section.END]
 
 
 def sections_of(empty):
@@ -144,6 +150,16 @@ def test_every_field_of_the_machine_is_in_the_encoding():
 def test_every_slot_of_the_machine_is_accounted_for():
     assert StateMachine.__slots__ == ()
     assert set(State.__slots__) == {
+        "_authorizer",  # of the command that is being applied: no state
+        "_blind",  # the same
+        "_caller",  # the same
+        "_user",  # the same
+        "_unix_ms",  # of the entry that is being applied: no state
+        "_quotas",
+        "access",
+        "audit",  # of the last entry only: no state
+        "commands",  # the same
+        "rights_changed",  # the same
         "_configuration",
         "_ended",
         "_ending_leases",  # of the entry that is being applied: no state
@@ -332,13 +348,20 @@ CHANGES = {
     ),
     Section.ENDED_PLACES: lambda machine: rot_ending(machine._ended.table),
     Section.GUARDS: lambda machine: machine._guards.replace(GuardPrefix(b"g"), machine.limits),
+    Section.ACCESS: lambda machine: machine._change_access(AddUser("u")),
+    Section.LEASE_OWNERS: lambda machine: machine._leases.owners.put(5, (1, 0)),
+    Section.SESSION_OWNERS: lambda machine: machine._deduplication.sessions.owners.put(1, (1, 0)),
+    Section.PLACE_OWNERS: lambda machine: machine._lock_requests.owners.put(1, (1, 2)),
+    Section.QUOTAS: lambda machine: machine._change_access(SetQuota(b"a", 1)),
 }
 
 
 def rot(outcomes):
     first = next(outcomes.between(0, None))
-    *head, packed = outcomes.get(first)
-    outcomes.put(first, (*head, packed[:-1] + bytes((packed[-1] ^ 1,))))
+    record = list(outcomes.get(first))
+    at = max(place for place, field in enumerate(record) if isinstance(field, bytes))
+    record[at] = record[at][:-1] + bytes((record[at][-1] ^ 1,))
+    outcomes.put(first, tuple(record))
 
 
 def rot_ending(ended):

@@ -165,6 +165,9 @@ class FakeRuntime:
         self.time += self.step
         return self.time
 
+    def unix_time(self) -> float:
+        return 1_800_000_000.5
+
     def random(self) -> float:
         return 0.25
 
