@@ -10,6 +10,7 @@ from kvraft.api.calls import Calls, Send, future_of, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.health import READ_S
+from kvraft.api.needs import ADMIN
 from kvraft.api.requests import ReadOptions, is_serializable
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import BackupReader, Node
@@ -52,6 +53,7 @@ class Backups:
         backup = _Backup(node.open_backup(), calls.limits.backup_chunk_bytes, cut_off_ms)
         try:
             async for response in backup.parts():
+                calls.gateway.gatekeeper.check(context, ADMIN)  # a revocation ends the backup
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
             if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it

@@ -11,12 +11,14 @@ from kvraft.api.errors import CallError, denied_error, refused_error
 from kvraft.api.gateway import Gateway
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.long_responses import LongResponse
+from kvraft.api.needs import ADMIN
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.traffic import CURRENT
 from kvraft.core.commands import Acquire, Command
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Replayed, Result
+from kvraft.replica.credentials import Need
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
@@ -54,6 +56,8 @@ class ReadCall(NamedTuple, Generic[Into]):
 
     write: Callable[[Into, StateMachine], LongResponse | None]
     options: ReadOptions = LINEARIZABLE
+    need: Need = ADMIN
+    """What the caller needs in the state that `write` gets."""
 
 
 class SlicedRead(NamedTuple, Generic[Into]):
@@ -65,6 +69,7 @@ class SlicedRead(NamedTuple, Generic[Into]):
 
     write: Callable[[Into, StateMachine], bool]
     options: ReadOptions
+    need: Need = ADMIN
 
 
 UnaryCall = CommandCall[Into] | ReadCall[Into] | SlicedRead[Into]
@@ -128,10 +133,10 @@ class Calls:
 
     def step_of(self, call: RequestContext) -> RequestContext:
         """Return the context for one read or write of a long call, with a deadline of its own."""
-        left = call.remaining(self.gateway.now())
+        left = call.remaining(now := self.gateway.now())
         if left is not None and left > self.limits.deadline_ms / 1000:
             left = None
-        return self.gateway.context(call.caller, call.cluster, left, call.metadata)
+        return RequestContext(call.caller, call.cluster, now, left, *call[4:])
 
     def result_of(
         self,

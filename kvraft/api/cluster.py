@@ -14,8 +14,10 @@ from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
 from kvraft.api.member_watches import MemberWatches
 from kvraft.api.members import peer_addresses, reconfigure
+from kvraft.api.needs import Visibility
 from kvraft.api.requests import identified, page_limit, require_understood
 from kvraft.consensus.interface import Role
+from kvraft.core.access_commands import Mode, Verb
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Configure,
@@ -75,20 +77,29 @@ HOLDERS_SHOWN = 16
 
 
 def fill_contention(
-    response: cluster_pb2.ContentionResponse, seen: Contention, machine: StateMachine, limit: int
+    response: cluster_pb2.ContentionResponse,
+    seen: Contention,
+    machine: StateMachine,
+    limit: int,
+    visible: Visibility,
 ) -> None:
     """Write the `limit` most contended keys and locks of this node into the response."""
-    for key, row in heapq.nlargest(limit, seen.keys, key=lambda item: item[1].weight):
+    response.header.filtered = visible.hides(Verb.READ) or visible.hides(Verb.LOCK)
+    keys = [item for item in seen.keys if visible.sees_key(item[0])]
+    for key, row in heapq.nlargest(limit, keys, key=lambda item: item[1].weight):
         response.keys.add(key=key, attempts=row.attempts, conflicts=row.weight, error=row.error)
     overheld = seen.overheld(machine.cluster_time_ms)
     rows = dict(seen.locks)
     for name in overheld:
         rows.setdefault(name, LockRow())
+    locks = [item for item in rows.items() if visible.sees_lock(item[0])]
     heaviest = heapq.nlargest(
-        limit, rows.items(), key=lambda item: (item[1].weight, overheld.get(item[0], 0))
+        limit, locks, key=lambda item: (item[1].weight, overheld.get(item[0], 0))
     )
     for name, lock in heaviest:
         _fill_lock(response.locks.add(), name, lock, machine, overheld.get(name, 0))
+        if not visible.hides(Verb.LOCK):  # the chain leads through other locks
+            response.locks[-1].blockers.extend(machine.blockers(name))
 
 
 def _fill_lock(
@@ -108,7 +119,6 @@ def _fill_lock(
         into.queue_length = found.waiter_count
         for each in found.holders:
             fill_place(into.holders.add(), each, machine.cluster_time_ms)
-    into.blockers.extend(machine.blockers(name))
 
 
 def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:
@@ -171,7 +181,7 @@ class ClusterService:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
         self._node = node
-        self.member_watches = MemberWatches(node, calls.limits, calls.gateway.fill_header)
+        self.member_watches = MemberWatches(node, calls.limits, calls.gateway)
         self.WatchMembers = self.member_watches.serve
 
     def _with_header(self, response: Response) -> Response:
@@ -213,6 +223,7 @@ class ClusterService:
             learners=seen.learners,
             disk_free_bytes=self._host_status.free_disk_bytes(),
             certificate_end_s=self._host_status.certificate_end_s(),
+            access_mode=node.machine.access.mode.value,
         )
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))
@@ -400,10 +411,14 @@ class ClusterService:
         self, request: cluster_pb2.ListInvariantsRequest, context: RequestContext
     ) -> cluster_pb2.ListInvariantsResponse:
         del request
+        visible = Visibility()
 
         def view(machine: StateMachine) -> cluster_pb2.ListInvariantsResponse:
             response = self._with_header(cluster_pb2.ListInvariantsResponse())
+            response.header.filtered = visible.hides(Verb.READ)
             for each in machine.invariants():
+                if not visible.sees_rule(each.key, is_prefix=each.is_prefix):
+                    continue
                 response.invariants.add(
                     key=each.key,
                     is_prefix=each.is_prefix,
@@ -413,7 +428,7 @@ class ClusterService:
                 )
             return response
 
-        return await self._gateway.view(context, view)
+        return await self._gateway.view(context, view, need=visible)
 
     async def GuardPrefix(
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
@@ -432,25 +447,30 @@ class ClusterService:
         self, request: cluster_pb2.ListGuardsRequest, context: RequestContext
     ) -> cluster_pb2.ListGuardsResponse:
         del request
+        visible = Visibility()
 
         def view(machine: StateMachine) -> cluster_pb2.ListGuardsResponse:
             response = self._with_header(cluster_pb2.ListGuardsResponse())
+            response.header.filtered = visible.hides(Verb.READ)
             for each in machine.guards():
+                if not visible.sees_rule(each.prefix, is_prefix=True):
+                    continue
                 per_key = each.per_key if each.lock is None else None
                 response.guards.add(prefix=each.prefix, lock=each.lock, per_key=per_key)
             return response
 
-        return await self._gateway.view(context, view)
+        return await self._gateway.view(context, view, need=visible)
 
     async def Contention(
         self, request: cluster_pb2.ContentionRequest, context: RequestContext
     ) -> cluster_pb2.ContentionResponse:
         """Return the most contended keys and locks. Works without a quorum."""
-        del context
-        node, limits = self._node, self.calls.limits
+        node, limits, visible = self._node, self.calls.limits, Visibility()
+        if self._gateway.gatekeeper.mode is Mode.ON:
+            self._gateway.gatekeeper.check(context, visible)
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
         response = self._with_header(cluster_pb2.ContentionResponse())
-        fill_contention(response, node.contention, node.machine, limit)
+        fill_contention(response, node.contention, node.machine, limit, visible)
         return response
 
 

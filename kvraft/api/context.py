@@ -1,11 +1,13 @@
-"""The request context: caller, expected cluster and deadline of a request."""
+"""The request context: caller, credential, expected cluster and deadline of a request."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.needs import ADMIN
 from kvraft.core.commands import Outcome, Reason
+from kvraft.replica.credentials import ABSENT, Credential, Need
 
 FENCE_KEY: Final = "kvraft-fence"
 """The metadata key for fencing tokens. A method that does not declare the key rejects it."""
@@ -24,6 +26,12 @@ class RequestContext(NamedTuple):
     """Seconds from the request's arrival to the client's deadline; None without a deadline."""
     metadata: Sequence[tuple[str, str]] = ()
     """The client's metadata with the keys that the method has declared, in the order received."""
+    credential: Credential = ABSENT
+    """The client's token, or else its certificate. The gateway judges it at each operation."""
+    method: str = ""
+    """The name of the method for the list of refusals, such as "KVService/Put"."""
+    need: Need = ADMIN
+    """What a read needs unless it states a need of its own; see `kvraft.api.needs`."""
 
     def deadline(self, limits: ServiceLimits) -> float:
         """Return the time by which the node must respond, shortly before the client's deadline.

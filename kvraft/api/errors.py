@@ -186,6 +186,7 @@ def denied_error(denied: Denied) -> CallError:
         advice=denied.advice,
         leader=denied.leader,
         retry_after_ms=denied.retry_after_ms,
+        more=denied.more,
     )
 
 

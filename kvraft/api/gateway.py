@@ -2,52 +2,71 @@
 
 Each operation takes the request context, and raises CallError if the request cannot start. The node
 delivers each result exactly once, through a callback, which avoids one asyncio task per request.
+
+Every operation is subject to access control. `apply` authorizes a command, a watch needs READ on
+its keys, and a read states its need (`kvraft.api.needs`).
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil, inf
-from typing import TypeVar
+from typing import Final, Protocol, TypeVar
 
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
+from kvraft.api.gatekeeper import Attempts, Gatekeeper, Submission
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Acquire, Command, Outcome, Reason
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
+from kvraft.replica.credentials import ABSENT, Credential, Need
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Denied, Done
-from kvraft.replica.retries import Cancellable, Retries
+from kvraft.replica.retries import Cancellable
 from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
-GetState = Callable[[], StateMachine]
-"""A function that returns the state machine for an immediate read, or raises the read's error."""
+_OFF: Final = Mode.OFF
+
+
+class GetState(Protocol):
+    def __call__(self, need: Need | None = None, /) -> StateMachine:
+        """Return the state machine for an immediate read, or raise the read's error.
+
+        Each call checks the caller's rights in that state. `need` replaces the read's own need.
+        """
 
 
 class Gateway:
     """Request handlers read and write the node's data only through this class."""
 
-    def __init__(self, node: Node, limits: ServiceLimits) -> None:
+    def __init__(
+        self, node: Node, limits: ServiceLimits, gatekeeper: Gatekeeper | None = None
+    ) -> None:
+        """All gateways of a node share one `gatekeeper`."""
         self._node = node
-        self._barriers: Node | Retries = node
+        self._attempts: Attempts = node
+        self.gatekeeper = gatekeeper or Gatekeeper(node)
         self._limits = limits
         self.now = node.now
         self.endpoints = node.endpoints
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""
 
-    def context(
+    def context(  # noqa: PLR0917 - the fields of the context
         self,
         caller: str,
         cluster: str | None,
         timeout: float | None,
         metadata: Sequence[tuple[str, str]] = (),
+        credential: Credential = ABSENT,
+        method: str = "",
     ) -> RequestContext:
         """Create the context of a new request; raise CallError if it names another cluster.
 
@@ -57,15 +76,19 @@ class Gateway:
             own = f"the cluster {name}" if name else "a cluster without a name (see --cluster)"
             text = f"{self._node.name} is a node of {own}, but the call is meant for the cluster "
             raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
-        return RequestContext(caller, cluster, self.now(), timeout, metadata)
+        if credential == self.gatekeeper.recovery:
+            credential = self.gatekeeper.recovering(caller)
+        return RequestContext(caller, cluster, self.now(), timeout, metadata, credential, method)
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Replicate and apply a command, then call `done` with the result.
 
-        A gateway that retries returns a handle, which the caller cancels if its client goes away.
+        If a handle is returned, the caller cancels it when its client goes away.
         """
-        self._node.submit(command, context.deadline(self._limits), done)
-        return None
+        deadline = context.deadline(self._limits)
+        if context.credential.proofs or self._node.machine.access.revision:
+            return Submission(self.gatekeeper, self._attempts, context, command, deadline, done)
+        return self._attempts.submit(command, deadline, done)
 
     def read(
         self,
@@ -73,31 +96,34 @@ class Gateway:
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
+        need: Need | None = None,
     ) -> None:
         """Call `done` as soon as the local state is fresh enough for the requested consistency.
 
         `reads` is the number of client reads that share the callback. Serializable reads and reads
-        at a past revision need no quorum.
+        at a past revision need no quorum. `need` defaults to the need in the context.
         """
-        deadline = context.deadline(self._limits)
-        if options is not LINEARIZABLE and self._is_local(options):
+        deadline, need = context.deadline(self._limits), need or context.need
+        if options is not LINEARIZABLE and self._is_local(context, need, options):
             self._require_member()
-            done(partial(self._state, options, None))
+            done(partial(self._state, context, need, options, None))
             return
         asked_at = self.now()
 
         def confirmed(denied: Denied | None) -> None:
             if denied is None and asked_at > self._confirmed_at:
                 self._confirmed_at = asked_at
-            done(partial(self._state, options, denied))
+            done(partial(self._state, context, need, options, denied))
 
-        self._barriers.read_barrier(deadline, confirmed, reads)
+        self._attempts.read_barrier(deadline, confirmed, reads)
 
     async def view(
         self,
         context: RequestContext,
         view: Callable[[StateMachine], T],
         options: ReadOptions = LINEARIZABLE,
+        *,
+        need: Need | None = None,
     ) -> T:
         """Wait until the state is fresh enough for the read, then return `view(state)`."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -110,7 +136,7 @@ class Gateway:
             except Exception as error:  # noqa: BLE001 - fail this call, not the node
                 future.set_exception(error)
 
-        self.read(context, options, ready)
+        self.read(context, options, ready, 1, need)
         return await future
 
     async def watch(
@@ -122,11 +148,15 @@ class Gateway:
         progress_ms: int,
         notify: Callable[[], None],
     ) -> Watcher:
-        """Open a watch at revision `start` (None means now). The caller must close the watch."""
+        """Open a watch at revision `start` (None means now). The caller must close the watch.
+
+        The watch ends as soon as the caller may no longer read all of its keys.
+        """
         opened: list[Watcher] = []
+        need, permit = spec.need(), self.gatekeeper.permit(context)
 
         def open_watch(_state: object = None) -> None:
-            outcome = self._node.watches.open(spec, start, progress_ms, notify)
+            outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
             if isinstance(outcome, Denied):
                 raise denied_error(outcome)
             if isinstance(outcome, WatchEnd):
@@ -135,10 +165,12 @@ class Gateway:
 
         if start is not None:
             self._require_member()
+            await self.gatekeeper.require(context, need)
+            self.gatekeeper.check_local(context, need)
             open_watch()
             return opened[0]
         try:
-            await self.view(context, open_watch)
+            await self.view(context, open_watch, need=need)
         except BaseException:  # the call may be cancelled after the watch was opened
             for watcher in opened:
                 watcher.close()
@@ -151,7 +183,12 @@ class Gateway:
         """Submit a lock request, and return a handle that tracks it. The caller must close the
         handle. `notify` is called whenever the state of the request changes.
         """
-        waiter = self._node.locks.acquire(command, context.deadline(self._limits), notify)
+        node, deadline = self._node, context.deadline(self._limits)
+        submit = None
+        if context.credential.proofs or node.machine.access.revision:
+            submit = partial(Submission, self.gatekeeper, node, context)
+        permit = self.gatekeeper.permit(context)
+        waiter = node.locks.acquire(command, deadline, notify, permit, submit)
         if isinstance(waiter, Denied):
             raise denied_error(waiter)
         return waiter
@@ -222,19 +259,33 @@ class Gateway:
         """Return an upper bound on the staleness of this node's state; infinite if unknown."""
         return (self.now() - self._confirmed_at) * 1000
 
-    def _is_local(self, options: ReadOptions) -> bool:
+    def _is_local(self, context: RequestContext, need: Need, options: ReadOptions) -> bool:
         """Return whether the local state can serve a read without a read barrier."""
-        if self._node.machine.revision < max(options.min_revision, options.revision or 0):
+        machine = self._node.machine
+        if machine.revision < max(options.min_revision, options.revision or 0):
             return False  # this node may be lagging, so check with a read barrier
+        if machine.access.mode is not _OFF and self.gatekeeper.would_refuse(context, need):
+            return False  # the same applies to rights
         if options.revision is not None:
             return True
         is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
         return options.serializable and is_fresh
 
-    def _state(self, options: ReadOptions, denied: Denied | None) -> StateMachine:
+    def _state(
+        self,
+        context: RequestContext,
+        need: Need,
+        options: ReadOptions,
+        denied: Denied | None,
+        own_need: Need | None = None,
+    ) -> StateMachine:
         if denied is not None:
             raise denied_error(denied)
         machine = self._node.machine
+        if machine.access.mode is not _OFF:
+            keeper = self.gatekeeper
+            check = keeper.check if options is LINEARIZABLE else keeper.check_local
+            check(context, own_need or need)
         if options is LINEARIZABLE:
             return machine
         at = machine.revision

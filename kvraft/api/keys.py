@@ -25,6 +25,7 @@ from kvraft.api.requests import (
     none_set,
     page_limit,
 )
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import (
     Action,
     ActionKind,
@@ -371,9 +372,10 @@ class KeyValueService:
             if found is not None:
                 fill_entry(response.entry, found)
 
+        need = Grant(Verb.READ, key, key + b"\0")
         if options.revision is None:
-            return ReadCall(write, options)
-        past = PastPage(key, key + b"\0", options.revision, limit=1, max_bytes=1)
+            return ReadCall(write, options, need)
+        past = PastPage(key, need.end, options.revision, limit=1, max_bytes=1)
 
         def go_on(response: kv_pb2.GetResponse, machine: StateMachine) -> bool:
             self._gateway.fill_header(response.header, machine.revision)
@@ -382,7 +384,7 @@ class KeyValueService:
                 fill_entry(response.entry, found)
             return is_complete
 
-        return SlicedRead(go_on, options)
+        return SlicedRead(go_on, options, need)
 
     def list(self, request: kv_pb2.ListRequest) -> UnaryCall[kv_pb2.ListResponse]:
         limits = self._limits
@@ -396,9 +398,12 @@ class KeyValueService:
             _add_entries(response, page.entries)
             response.more = page.more
 
+        # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
+        is_empty = span.end is not None and span.start >= span.end
+        need = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
         at = options.revision
         if at is None:
-            return ReadCall(write, options)
+            return ReadCall(write, options, need)
         past = PastPage(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
 
         def go_on(response: kv_pb2.ListResponse, machine: StateMachine) -> bool:
@@ -408,7 +413,7 @@ class KeyValueService:
             response.more = past.more
             return is_complete
 
-        return SlicedRead(go_on, options)
+        return SlicedRead(go_on, options, need)
 
     def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
         command = put_command(request)

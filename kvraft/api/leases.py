@@ -14,10 +14,13 @@ from kvraft.api.calls import (
     OpenStreams,
     ReadCall,
     Send,
+    SlicedRead,
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, require
-from kvraft.api.requests import Unreadable, identified, least, page_limit
+from kvraft.api.needs import Visibility
+from kvraft.api.requests import LINEARIZABLE, Unreadable, identified, least, page_limit
+from kvraft.core.access_commands import Verb
 from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
@@ -133,7 +136,7 @@ class LeaseService:
 
     def describe(self, request: lease_pb2.DescribeRequest) -> ReadCall[lease_pb2.DescribeResponse]:
         """Return a lease with as many of its keys as fit into the response."""
-        lease_id = request.lease_id
+        lease_id, visible = request.lease_id, Visibility()
         require(lease_id_refusal(lease_id, self._limits))
 
         def write(response: lease_pb2.DescribeResponse, machine: StateMachine) -> None:
@@ -145,30 +148,45 @@ class LeaseService:
             response.lease_id = lease.lease_id
             response.ttl_ms = lease.ttl_ms
             response.remaining_ms = lease.remaining_ms
-            sizes = list(accumulate(map(len, lease.keys)))
-            response.keys.extend(lease.keys[: bisect_right(sizes, self.calls.limits.reply_bytes)])
-            response.key_count = len(lease.keys)
+            keys = lease.keys
+            if visible.hides(Verb.READ):
+                keys, response.header.filtered = tuple(filter(visible.sees_key, keys)), True
+            sizes = list(accumulate(map(len, keys)))
+            response.keys.extend(keys[: bisect_right(sizes, self.calls.limits.reply_bytes)])
+            response.key_count = len(keys)
 
-        return ReadCall(write)
+        return ReadCall(write, LINEARIZABLE, visible)
 
     def list(
         self, request: lease_pb2.LeaseServiceListRequest
-    ) -> ReadCall[lease_pb2.LeaseServiceListResponse]:
-        after = least("after", request.after, 0)
+    ) -> SlicedRead[lease_pb2.LeaseServiceListResponse]:
+        """List a page of leases. A user who may not see all keys gets only its own leases."""
+        after, visible = least("after", request.after, 0), Visibility()
         limit = page_limit(request.limit, self.calls.limits.lease_page)
 
-        def write(response: lease_pb2.LeaseServiceListResponse, machine: StateMachine) -> None:
-            leases, response.more = machine.list_leases(after, limit)
+        def write(response: lease_pb2.LeaseServiceListResponse, machine: StateMachine) -> bool:
+            nonlocal after
+            is_filtered = visible.hides(Verb.READ)
+            step = self.calls.limits.lease_page if is_filtered else limit
+            leases, response.more = machine.list_leases(after, step)
             self._gateway.fill_header(response.header, machine.revision)
+            response.header.filtered |= is_filtered
             for lease in leases:
+                after = lease.lease_id
+                if is_filtered and not visible.sees_lease(machine, after):
+                    continue
+                if len(response.leases) == limit:
+                    response.more = True
+                    return True
                 response.leases.add(
                     lease_id=lease.lease_id,
                     ttl_ms=lease.ttl_ms,
                     remaining_ms=lease.remaining_ms,
                     keys=lease.key_count,
                 )
+            return not (is_filtered and response.more)
 
-        return ReadCall(write)
+        return SlicedRead(write, LINEARIZABLE, visible)
 
     def _write_grant(self, response: lease_pb2.GrantResponse, answer: Answer | Denied) -> None:
         result = self.calls.result_of(response.header, answer, LeaseResult)

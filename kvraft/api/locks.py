@@ -1,6 +1,9 @@
 """LockService: acquire, release and inspect locks."""
 
 import asyncio
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
 from typing import Any, Final, cast
 
 from kvraft.api.calls import (
@@ -13,12 +16,15 @@ from kvraft.api.calls import (
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import require
+from kvraft.api.needs import Visibility
 from kvraft.api.requests import (
+    LINEARIZABLE,
     identified,
     no_choice,
     page_limit,
     require_understood,
 )
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
@@ -30,6 +36,7 @@ from kvraft.core.results import (
     LockRequestState,
     ReleaseResult,
 )
+from kvraft.core.rights import Denial, Rights, lacks
 from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
@@ -118,6 +125,38 @@ def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int)
     into.age_ms = now_ms - place.since_ms
 
 
+# -- Access control
+
+
+SCAN_LOCKS: Final = 8
+"""A filtered listing reads this many locks at a time, which bounds its work per granted range."""
+
+
+def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> Denial | None:
+    """A lock's description shows no more than the list of locks does."""
+    return None if rights.sees_lock(name) else lacks(rights, Grant.of_key(Verb.LOCK, name))
+
+
+def _visible_locks(
+    machine: StateMachine, rights: Rights, after: bytes | None, prefix: bytes
+) -> Iterator[LockDescription]:
+    """Yield the locks that a user may see, in order. Hidden ranges are skipped without a scan."""
+    grants = [each for each in rights.grants() if each.verb in (Verb.SEE, Verb.LOCK)]
+    cursor = after or b""
+    for _, start, end in sorted(grants, key=lambda each: each.start):
+        if start > cursor:
+            first, _ = machine.list_locks(None, start, 1)
+            yield from (each for each in first if each.name == start and start.startswith(prefix))
+            cursor = start
+        more = True
+        while more:
+            page, more = machine.list_locks(cursor, prefix, SCAN_LOCKS)
+            inside = [each for each in page if end is None or each.name < end]
+            yield from inside
+            cursor = inside[-1].name if inside else cursor
+            more &= len(inside) == len(page)
+
+
 # -- The service
 
 
@@ -149,7 +188,7 @@ class LockService:
             self._gateway.fill_header(response.header, machine.revision)
             response.held = machine.holds(fence.lock, fence.token)
 
-        return ReadCall(write)
+        return ReadCall(write, LINEARIZABLE, partial(_may_describe, fence.lock))
 
     def describe(
         self, request: lock_pb2.LockServiceDescribeRequest
@@ -163,7 +202,7 @@ class LockService:
             if found is not None:
                 fill_lock(response.lock, found, machine.cluster_time_ms)
 
-        return ReadCall(write)
+        return ReadCall(write, LINEARIZABLE, partial(_may_describe, name))
 
     def list(
         self, request: lock_pb2.LockServiceListRequest
@@ -174,14 +213,20 @@ class LockService:
             too_large("prefix", len(prefix), most) or too_large("after", len(after or b""), most)
         )
         limit = page_limit(request.limit, self.calls.limits.lock_page)
+        visible = Visibility()
 
         def write(response: lock_pb2.LockServiceListResponse, machine: StateMachine) -> None:
             self._gateway.fill_header(response.header, machine.revision)
-            found, response.more = machine.list_locks(after, prefix, limit)
+            if visible.rights is not None and visible.hides(Verb.LOCK):
+                found = [*islice(_visible_locks(machine, visible.rights, after, prefix), limit + 1)]
+                response.more, response.header.filtered = len(found) > limit, True
+                del found[limit:]
+            else:
+                found, response.more = machine.list_locks(after, prefix, limit)
             for each in found:
                 fill_lock(response.locks.add(), each, machine.cluster_time_ms)
 
-        return ReadCall(write)
+        return ReadCall(write, LINEARIZABLE, visible)
 
     def _write_state(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
         if waiter.ended is not None:

@@ -3,17 +3,18 @@ members: a removed node delays its exit for the clients that poll the member lis
 """
 
 import asyncio
-from collections.abc import Callable
 from math import inf
 from typing import Final
 
 from kvraft.api.calls import Send
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
+from kvraft.api.gateway import Gateway
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.needs import ANY_USER
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import Node
-from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft.v1 import cluster_pb2
 
 POLL_S: Final = 0.05
 """Interval at which the node looks for changes while a client watches the members. Polling is
@@ -28,13 +29,9 @@ client of release 0.3 polls at least every 3 s.
 class MemberWatches:
     """Tells clients the members' client addresses, so that they can outlive this node."""
 
-    def __init__(
-        self,
-        node: Node,
-        limits: ServiceLimits,
-        fill_header: Callable[[kv_pb2.ResponseHeader, int], None],
-    ) -> None:
-        self._node, self._limits, self._fill_header = node, limits, fill_header
+    def __init__(self, node: Node, limits: ServiceLimits, gateway: Gateway) -> None:
+        self._node, self._limits, self._gateway = node, limits, gateway
+        self._access_revision = 0
         self._watches = 0
         self._endpoints: dict[str, str] = {}
         self._changed = asyncio.Event()
@@ -49,7 +46,7 @@ class MemberWatches:
         send: Send[cluster_pb2.WatchMembersResponse],
     ) -> None:
         """Send the members' client addresses now and after each change, until the node stops."""
-        del request, context
+        del request
         limit = self._limits.member_watches
         if self._watches >= limit:
             text = f"too many watches of the members are open (limit {limit})"
@@ -58,12 +55,16 @@ class MemberWatches:
         try:
             if self._timer is None:
                 self._poll()
+            sent = None
             while True:
                 # Take the asyncio event before sending, or a change could go unnoticed.
                 changed, is_last = self._changed, self._is_stopped
-                response = cluster_pb2.WatchMembersResponse(endpoints=self._endpoints)
-                self._fill_header(response.header, self._node.machine.revision)
-                await send(response)
+                self._gateway.gatekeeper.check(context, ANY_USER)
+                if is_last or self._endpoints != sent:
+                    sent = self._endpoints
+                    response = cluster_pb2.WatchMembersResponse(endpoints=sent)
+                    self._gateway.fill_header(response.header, self._node.machine.revision)
+                    await send(response)
                 # End without an error, after which gRPC could discard the unread messages.
                 if is_last:
                     return
@@ -98,7 +99,8 @@ class MemberWatches:
         self._changed = asyncio.Event()
 
     def _poll(self) -> None:
-        if self._refresh():
+        checked, self._access_revision = self._access_revision, self._node.machine.access.revision
+        if self._refresh() or checked != self._access_revision:
             self._notify()
         self._timer = None
         if self._watches and not self._is_stopped:

@@ -35,7 +35,8 @@ from kvraft.api.errors import (
     status_of,
 )
 from kvraft.api.gateway import GetState
-from kvraft.api.requests import ReadOptions, Unreadable
+from kvraft.api.needs import ANY_USER
+from kvraft.api.requests import LINEARIZABLE, ReadOptions, Unreadable
 from kvraft.api.traffic import (
     OK,
     PIPELINE_KINDS,
@@ -45,9 +46,11 @@ from kvraft.api.traffic import (
     end_of,
     log_index,
 )
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import encode_result
 from kvraft.core.validation import not_within
+from kvraft.replica.credentials import Need
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.replica.traits import TRAITS
@@ -62,8 +65,10 @@ MODEST_CALLS = 32
 """A stream may have this many unanswered calls even if all streams together have too many."""
 LARGE_REPLY_BYTES = 4 << 10
 """The time spent on a message of replies is checked after each reply of this size."""
-_Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
-"""Reads grouped by options and deadline. Each group shares one read barrier."""
+_Reads = dict[tuple[ReadOptions, RequestContext, Need | None], "list[_Call]"]
+"""Reads grouped by options and deadline. Each group shares one read barrier. While access control
+is on, reads that could do without a barrier are also grouped by need, because a refusal takes one.
+"""
 
 
 class Pipelines(OpenStreams):
@@ -306,7 +311,9 @@ class PipelineStream:
             raise invalid(f"the call's request type is missing or unknown; expected one of {known}")
         gateway, call.kind = self._gateway, kind
         timeout = given.timeout_ms / 1000 if given.timeout_ms else None
-        context = RequestContext(self._context.caller, self._context.cluster, now, timeout)
+        own = self._context
+        name = self._traffic.piped[kind].name
+        context = RequestContext(own.caller, own.cluster, now, timeout, (), own.credential, name)
         call.work = work = self._begin[kind](getattr(given, kind))
         if isinstance(work, CommandCall):
             gateway.submit(context, work.command, call.finish)
@@ -314,12 +321,15 @@ class PipelineStream:
             waiter = gateway.acquire(context, work.command, partial(call.finish, None))
             call.waiter = self._followed[call.call_id] = waiter
         else:
-            reads.setdefault((work.options, context), []).append(call)
+            is_shared = work.options is LINEARIZABLE or gateway.gatekeeper.mode is not Mode.ON
+            need = None if is_shared else work.need
+            reads.setdefault((work.options, context, need), []).append(call)
 
     def _begin_reads(self, reads: _Reads) -> None:
-        for (options, context), group in reads.items():
-            try:
-                self._gateway.read(context, options, partial(_finish, group), len(group))
+        for (options, context, need), group in reads.items():
+            try:  # `_fill` checks the need of each read
+                done = partial(_finish, group)
+                self._gateway.read(context, options, done, len(group), need or ANY_USER)
             except CallError as error:
                 _finish(group, error)
 
@@ -408,7 +418,7 @@ class PipelineStream:
             return True
         assert callable(outcome), "a read gets access to the state"
         # The state only gets newer after the read barrier, so a delayed read is still linearizable.
-        return work.write(into, outcome()) is not False
+        return work.write(into, outcome(work.need)) is not False
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
         stall_ms = self._limits.pipeline_stall_ms

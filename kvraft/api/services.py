@@ -20,6 +20,7 @@ from kvraft.api.calls import Answering, Calls
 from kvraft.api.cluster import ClusterService, HostStatus
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, Wording, wording_of
+from kvraft.api.gatekeeper import Gatekeeper
 from kvraft.api.gateway import Gateway
 from kvraft.api.health import Health
 from kvraft.api.keys import KeyValueService
@@ -27,6 +28,7 @@ from kvraft.api.leases import LeaseService
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.locks import LockService
 from kvraft.api.long_responses import Turns
+from kvraft.api.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
 from kvraft.api.pipeline import Pipelines
 from kvraft.api.requests import Unreadable
 from kvraft.api.sessions import SessionService
@@ -36,6 +38,7 @@ from kvraft.api.watches import WatchService
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.replica.contention import Contention
+from kvraft.replica.credentials import Credential, Need
 from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
@@ -61,6 +64,7 @@ class Method:
         is_encoded: bool = False,
     ) -> None:
         """`is_encoded` means that the handler's responses are already bytes."""
+        self.name = f"{descriptor.containing_service.name}/{descriptor.name}"
         self.handler = handler
         self.data = data
         """Set if the method is one read or write, which a frontend can execute without a task."""
@@ -126,12 +130,16 @@ class Services:
         limits: ServiceLimits | None = None,
         host_status: HostStatus | None = None,
         etcd: Callable[["Services", Node], Extension] | None = None,
+        recovery: Credential | None = None,
     ) -> None:
-        """`etcd` creates the etcd API, which an in-memory store must not load."""
+        """`etcd` creates the etcd API, which an in-memory store must not load. `recovery` is the
+        token that makes its bearer an administrator at this node.
+        """
         self._node = node
         self.limits = limits = limits or ServiceLimits()
         self.host_status = host_status or HostStatus()
-        self.gateway, self.traffic = Gateway(node, limits), Traffic(node)
+        self.gatekeeper = Gatekeeper(node, recovery)
+        self.gateway, self.traffic = Gateway(node, limits, self.gatekeeper), Traffic(node)
         self.health = Health(node, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now)
         self.unary_calls = CallCounter("calls", limits)
@@ -169,7 +177,7 @@ class Services:
         *,
         is_encoded: bool = False,
     ) -> Method:
-        """Wrap a handler to reject undecodable requests, and to count and limit calls."""
+        """Wrap a handler to reject undecodable requests, check rights, and limit calls."""
         traffic, counter = self.traffic, self.unary_calls
         if isinstance(handler, Answering):
             describe = partial(handler.describe, service)
@@ -177,17 +185,28 @@ class Services:
                 describe, handler.response_type, gateway, traffic, counter, self.turns
             )
             return Method(descriptor, data.handle, data=data)
+        need = METHOD_NEEDS.get(descriptor.full_name, ADMIN)
+        checked = handler if need is PER_REQUEST else self.requiring(need, handler)
         if not descriptor.server_streaming:
-            return Method(descriptor, counted(handler, traffic, counter))
+            return Method(descriptor, counted(checked, traffic, counter))
 
         async def stream(request: Any, context: RequestContext, send: Handler) -> None:
             try:
                 self._streams.admit(request)
-                await handler(request, context, send)
+                await checked(request, context, send)
             finally:
                 self._streams.count -= 1
 
         return Method(descriptor, stream, is_encoded=is_encoded)
+
+    def requiring(self, need: Need, handler: Handler) -> Handler:
+        """Wrap a handler so that its caller needs a right, for the call and for all its reads."""
+
+        async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
+            await self.gatekeeper.require(context, need)
+            return await handler(request, context._replace(need=need), *send)
+
+        return handle
 
     def figures(self) -> Figures:
         """Return the node's statistics for metrics. The cost does not grow with the store."""

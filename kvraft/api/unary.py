@@ -10,6 +10,7 @@ from kvraft.api.errors import CallError
 from kvraft.api.gateway import Gateway, GetState
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse, LongResponse, Turns
+from kvraft.api.needs import PUBLIC
 from kvraft.api.requests import Unreadable
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
@@ -106,7 +107,7 @@ class DataCall:
             if isinstance(work, CommandCall):
                 self._pending = method.gateway.submit(context, work.command, self._finish)
             else:
-                method.gateway.read(context, work.options, self._finish)
+                method.gateway.read(context, work.options, self._finish, 1, work.need)
         except CallError as error:
             self._finish(error.with_traceback(None))  # the traceback would keep the request alive
 
@@ -153,8 +154,8 @@ class DataCall:
                 self._on_ready()
 
         context = self._context._replace(metadata=())  # fences applied only to the write
-        try:
-            self._method.gateway.read(context, long.options, ready)
+        try:  # `apply` has authorized everything that the response contains
+            self._method.gateway.read(context, long.options, ready, 1, PUBLIC)
         except CallError as error:
             raise self._failure(long, error) from None
         is_waiting = self._get_state is None

@@ -1,11 +1,13 @@
-"""gRPC metadata, for the frontends that serve gRPC clients: the cluster name and error details."""
+"""gRPC metadata, for the frontends that serve gRPC clients: credentials, cluster name, errors."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvraft.api.context import FENCE_KEY, RequestContext
 from kvraft.api.errors import CallError, Wording, invalid, status_of
 from kvraft.api.services import Method, Services
+from kvraft.replica.credentials import ABSENT, Credential
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
@@ -13,19 +15,54 @@ CLUSTER_KEY: Final = "kvraft-cluster"
 so a node that has checked the name echoes it in the initial metadata of each stream.
 """
 DETAILS_KEY: Final = "grpc-status-details-bin"
+TOKEN_KEYS: Final = ("authorization", "token")
+"""The metadata keys that carry a bearer token. etcd's clients use the second."""
+_BEARER: Final = "bearer "
 
 
-def context_of(
+def token_credential(texts: Iterable[str]) -> Credential | None:
+    """Return the credential in the values of `TOKEN_KEYS`, or None if all of them are empty.
+
+    Differing tokens are joined into one that is never valid, because either could be meant.
+    """
+    tokens = {}
+    for text in texts:
+        if token := (text[7:] if text[:7].lower() == _BEARER else text).strip():
+            tokens[token] = None
+    return Credential.of_token(", ".join(tokens).encode(errors="replace")) if tokens else None
+
+
+def certificate_of(transport: asyncio.BaseTransport) -> Credential:
+    """Return the URIs, DNS names and common name of a connection's verified client certificate."""
+    session = transport.get_extra_info("ssl_object")
+    if session is None or not (certificate := session.getpeercert()):
+        return ABSENT
+    others = certificate.get("subjectAltName", ())
+    names = [name for wanted in ("URI", "DNS") for kind, name in others if kind == wanted]
+    subject = (pair for part in certificate.get("subject", ()) for pair in part)
+    common = [name for kind, name in subject if kind == "commonName"]
+    return Credential.of_certificate(names + common[:1])
+
+
+def context_of(  # noqa: PLR0917 - the parts of a call
     services: Services,
     method: Method,
     caller: str,
     metadata: Iterable[Sequence[object]],
     timeout: float | None,
+    certificate: Credential = ABSENT,
 ) -> RequestContext:
-    """Create a call's request context; raise CallError if the call names another cluster."""
-    cluster, declared = None, []
+    """Create a call's request context; raise CallError if the call names another cluster.
+
+    A token takes precedence over the connection's `certificate`, even if the token is wrong.
+    """
+    cluster, declared, tokens = None, [], []
     for key, value in metadata:
-        if key == CLUSTER_KEY and value != cluster:  # join conflicting names, so the check fails
+        if key in TOKEN_KEYS:
+            tokens.append(str(value))
+        elif not method.checks_cluster:
+            continue
+        elif key == CLUSTER_KEY and value != cluster:  # join conflicting names, so the check fails
             cluster = str(value) if cluster is None else f"{cluster}, {value}"
         elif key in method.metadata_keys or key == FENCE_KEY:
             declared.append((str(key), str(value)))
@@ -34,7 +71,8 @@ def context_of(
             raise invalid(
                 f"{FENCE_KEY}: only for the etcd API; set `fences` in the request instead"
             )
-        return services.gateway.context(caller, cluster, timeout, declared)
+        credential = (token_credential(tokens) if tokens else None) or certificate
+        return services.gateway.context(caller, cluster, timeout, declared, credential, method.name)
     except CallError as error:
         services.traffic.refused(error)
         raise

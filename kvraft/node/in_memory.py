@@ -24,7 +24,10 @@ from kvraft.consensus.interface import (
     Role,
     TransferDone,
 )
+from kvraft.core.access_commands import RECOVERY, Mode
 from kvraft.core.commands import (
+    As,
+    BareCommand,
     Bootstrap,
     Command,
     CompareAndSet,
@@ -44,6 +47,7 @@ from kvraft.core.commands import (
     Update,
     Upgrade,
     encode_entry,
+    unwrapped,
 )
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.versions import NEWEST_VERSION
@@ -259,10 +263,10 @@ class MemoryNode(Replica):
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
         """Submit a command. Membership changes are rejected, since there is only one node."""
-        if isinstance(command, Configure):
+        if isinstance(unwrapped(command), Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
-        elif self._loses_answer and isinstance(command, CHANGES):
+        elif self._loses_answer and isinstance(unwrapped(command), CHANGES):
             self._loses_answer = False
             text = "the write's response was dropped because the test called lose_answer()"
             lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
@@ -284,8 +288,9 @@ class MemoryNode(Replica):
         for each in () if found is None else found.holders:
             self._do(Release(fence=Fence(name, each.token)))
 
-    def _do(self, command: Command) -> None:
+    def _do(self, command: BareCommand) -> None:
         done: list[Answer | Denied] = []
-        super().submit(command, inf, done.append)
+        is_closed = self.machine.access.mode is not Mode.OFF
+        super().submit(As(RECOVERY, command) if is_closed else command, inf, done.append)
         while not done:
             self.environment.iterate()

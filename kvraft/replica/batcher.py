@@ -6,8 +6,10 @@ from math import inf
 from typing import NamedTuple
 
 from kvraft.consensus.interface import Applied, Consensus, Failure
+from kvraft.core.access import AuditRecord
 from kvraft.core.commands import (
     Acquire,
+    As,
     Attach,
     Command,
     Entry,
@@ -21,6 +23,7 @@ from kvraft.core.commands import (
 from kvraft.core.layouts import value
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Result
+from kvraft.core.rights import Denial
 from kvraft.replica.catch_up import Throttle, is_slowed
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
@@ -53,6 +56,8 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
 
     The leader can delay such a request at no cost, and batch it with the lock's release.
     """
+    if command.__class__ is As:
+        command = command.command
     return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
 
 
@@ -142,6 +147,7 @@ class AppliedBatch:
 
     results: Sequence[Result]
     revisions: Sequence[int]
+    audit: Sequence[AuditRecord] = ()
 
 
 class Batcher:
@@ -161,7 +167,8 @@ class Batcher:
         """Create an empty command queue.
 
         `costs` creates an estimator for the time that a batch takes to apply. `may_gather` returns
-        whether a command can be delayed in order to form a larger batch.
+        whether a command can be delayed in order to form a larger batch. `unix_ms` returns the
+        wall-clock time for an entry, or 0.
         """
         self._consensus = consensus
         self._limits = limits
@@ -377,10 +384,14 @@ class Batcher:
         applied = outcome.result
         assert isinstance(applied, AppliedBatch), "apply answers with a batch"
         index, forget = outcome.index, self.deadlines.discard
-        answers = zip(batch, applied.results, applied.revisions, strict=True)
-        for waiting, result, revision in answers:
+        denials: list[Denial | None] = [None] * len(batch)
+        for record in applied.audit:
+            if record.is_denial and record.refused is not None:
+                denials[record.position] = Denial(record.refused, record.need)
+        answers = zip(batch, applied.results, applied.revisions, denials, strict=True)
+        for waiting, result, revision, denial in answers:
             forget(waiting)
-            waiting.finish(Answer(result, revision, index))
+            waiting.finish(Answer(result, revision, index, denial))
 
     def _finish(self, waiting: _Waiting, outcome: Answer | Denied) -> None:
         self.deadlines.discard(waiting)

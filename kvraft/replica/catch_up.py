@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from math import inf
 
 from kvraft.consensus.interface import Consensus
-from kvraft.core.commands import Command, LeaseGrant, Reason
+from kvraft.core.commands import Command, LeaseGrant, Reason, unwrapped
 from kvraft.core.etcd_commands import EtcdLeaseGrant
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits
@@ -60,7 +60,7 @@ def is_slowed(command: Command) -> bool:
     """Return whether the response to a command may be delayed by the write throttle. Lease grants
     are exempt, because the delay would use up part of the new lease's TTL.
     """
-    return takes_space(command) and not isinstance(command, (LeaseGrant, EtcdLeaseGrant))
+    return takes_space(command) and not isinstance(unwrapped(command), (LeaseGrant, EtcdLeaseGrant))
 
 
 class _Delayed(Caller[Answer | Denied]):

@@ -9,9 +9,11 @@ from math import inf
 from typing import NamedTuple
 
 from kvraft.consensus.interface import Consensus
+from kvraft.core.access_commands import GRANTS
 from kvraft.core.commands import Command, Configure, Outcome, Reason, decode_command, encode_command
-from kvraft.core.layouts import CodecError, value
-from kvraft.core.results import decode_result, encode_result
+from kvraft.core.layouts import CodecError, Reader, value
+from kvraft.core.results import Refused, decode_result, encode_result
+from kvraft.core.rights import Denial
 from kvraft.core.versions import records_replacements
 from kvraft.problems import Problem
 from kvraft.replica.batcher import late_proposed
@@ -35,6 +37,7 @@ class _Kind(IntEnum):
     ROOM = 5
     REPORT = 6  # added in cluster version 4
     EXTENDED_REPORT = 7  # sent only to peers that support version 5
+    ANSWER_WITH_DENIAL = 8  # only cluster version 5 has access control
 
 
 _HEAD = struct.Struct("<BB")
@@ -43,7 +46,8 @@ _ANSWER_HEAD = struct.Struct("<BBQqQ")
 _DENIED_HEAD = struct.Struct("<BBQiHHH")
 _HASH_HEAD = struct.Struct("<BBQQqB")
 _REPORT_HEAD = struct.Struct("<BBQQBH")
-_EXTENSION_HEAD = struct.Struct("<BBqH")
+_EXTENSION_HEAD = struct.Struct("<BBq?H")
+_DENIAL_HEAD = struct.Struct("<BBII")
 _DIGEST_BYTES = (0, 32)
 
 
@@ -95,6 +99,8 @@ class Report:
     """The free space on the sender's disk; None if unknown. Release 0.3 does not send it."""
     waits: tuple[tuple[str, str], ...] = ()
     """From the leader, each member that waits for a promotion or a replacement, with the reason."""
+    is_peer_port_open: bool = False
+    """Whether other hosts can use the sender's peer port without a node's certificate."""
 
 
 PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
@@ -122,18 +128,24 @@ def _encode_report(report: Report, *, with_codes: bool) -> bytes:
     texts = b"\0".join((each if with_codes else str(each)).encode() for each in report.problems)
     limits = (report.memory_limit, report.state_limit, report.reaches_majority)
     plain = _REPORT_HEAD.pack(_Kind.REPORT, VERSION, *limits, len(texts)) + texts
-    if report.free_disk_bytes is None and not report.waits:
+    if report.free_disk_bytes is None and not report.waits and not report.is_peer_port_open:
         return plain
     free = -1 if report.free_disk_bytes is None else report.free_disk_bytes
     waits = "\0".join(text for pair in report.waits for text in pair).encode()
-    return _EXTENSION_HEAD.pack(_Kind.EXTENDED_REPORT, VERSION, free, len(waits)) + waits + plain
+    fields = (free, report.is_peer_port_open, len(waits))
+    return _EXTENSION_HEAD.pack(_Kind.EXTENDED_REPORT, VERSION, *fields) + waits + plain
 
 
 def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
     if isinstance(outcome, Denied):
         return _encode_denied(request_id, outcome)
     head = _ANSWER_HEAD.pack(_Kind.ANSWER, VERSION, request_id, outcome.revision, outcome.index)
-    return head + encode_result(outcome.result)
+    if outcome.denial is None:
+        return head + encode_result(outcome.result)
+    refused, need = outcome.denial
+    why, needs = encode_result(refused), GRANTS.encode(() if need is None else (need,))
+    front = _DENIAL_HEAD.pack(_Kind.ANSWER_WITH_DENIAL, VERSION, len(why), len(needs))
+    return b"".join((front, why, needs, head, encode_result(outcome.result)))
 
 
 def _encode_denied(request_id: int, denied: Denied) -> bytes:
@@ -169,8 +181,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:
             _, _, request_id, revision, index = _ANSWER_HEAD.unpack_from(data)
             result = decode_result(data[_ANSWER_HEAD.size :])
             return ForwardReply(request_id, Answer(result, revision, index))
-        case _Kind.DENIED:
-            return _decode_denied(data)
+        case _Kind.DENIED | _Kind.ANSWER_WITH_DENIAL:
+            return _decode_denied(data) if kind == _Kind.DENIED else _decode_denial(data)
         case _Kind.HASH:
             _, _, nonce, index, revision, size = _HASH_HEAD.unpack_from(data)
             digest = data[_HASH_HEAD.size :]
@@ -195,12 +207,27 @@ def _decode_report(data: bytes) -> Report:
 
 
 def _decode_extended_report(data: bytes) -> Report:
-    _, _, free, size = _EXTENSION_HEAD.unpack_from(data)
+    _, _, free, is_open, size = _EXTENSION_HEAD.unpack_from(data)
     end = _EXTENSION_HEAD.size + size
     texts = data[_EXTENSION_HEAD.size : end].decode().split("\0") if size else []
     waits = tuple(zip(texts[::2], texts[1::2], strict=True))
     free_bytes = None if free < 0 else free
-    return replace(_decode_report(data[end:]), free_disk_bytes=free_bytes, waits=waits)
+    plain = _decode_report(data[end:])
+    return replace(plain, free_disk_bytes=free_bytes, waits=waits, is_peer_port_open=is_open)
+
+
+def _decode_denial(data: bytes) -> ForwardReply:
+    _, _, why_size, needs_size = _DENIAL_HEAD.unpack_from(data)
+    middle = _DENIAL_HEAD.size + why_size
+    refused = decode_result(data[_DENIAL_HEAD.size : middle])
+    needs = GRANTS.read(Reader(data[middle : middle + needs_size], "denial"))
+    reply = _decode_body(_Kind.ANSWER, data[middle + needs_size :])
+    if not isinstance(refused, Refused):
+        raise CodecError("malformed response from the leader: its denial is not an error")
+    assert isinstance(reply, ForwardReply), "this kind of message is a reply"
+    assert isinstance(reply.outcome, Answer), "this kind of reply is an answer"
+    denial = Denial(refused, needs[0] if needs else None)
+    return ForwardReply(reply.request_id, replace(reply.outcome, denial=denial))
 
 
 def _decode_denied(data: bytes) -> ForwardReply:

@@ -93,6 +93,8 @@ class Node(Protocol):
     timings: Timings
     applied_at: float
     """The time at which this node last applied a log entry, or at which it started."""
+    mode_changes: int
+    """How often the access mode has changed since this node started."""
 
     @property
     def overloaded(self) -> Denied | None:
@@ -125,6 +127,10 @@ class Node(Protocol):
 
     def now(self) -> float:
         """Return the monotonic time in seconds. All `deadline` arguments use this clock."""
+        ...
+
+    def unix_ms(self) -> int:
+        """Return the wall-clock time, by which tokens expire."""
         ...
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:

@@ -4,10 +4,19 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Acquire, Attach, Command, Outcome, Reason, Release
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AcquireResult, LockRequestState
+from kvraft.core.results import AcquireResult, LockRequestState, Refused
+from kvraft.replica.credentials import (
+    ANONYMOUS_PERMIT,
+    Permit,
+    Permits,
+    UnixClock,
+    all_of,
+    no_clock,
+)
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Deadlines, Denied, Done
 from kvraft.replica.watches import Alarm
@@ -24,6 +33,9 @@ class Waiter:
     _hub: "LockHub"
     command: Acquire
     _on_news: Callable[[], None]
+    permit: Permit = ANONYMOUS_PERMIT
+    is_tracked: bool = False
+    """Whether the client's right is checked again when rights change."""
     _news: AcquireResult | None = None
     standing: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
@@ -111,7 +123,7 @@ class Waiter:
 # release fails, the request eventually expires because it gets no more keepalives.
 
 
-Submit = Callable[[Command, float, Done], None]
+Submit = Callable[[Command, float, Done], object]
 
 
 @dataclass(slots=True, eq=False)
@@ -121,6 +133,8 @@ class _PendingRelease:
     deadline: float
     """Time of the next attempt to release the lock request."""
     give_up_at: float
+    unauthorized: Permit | None
+    """The client, if the store may not have accepted it as the owner of the lock request."""
 
 
 class PendingReleases:
@@ -143,9 +157,9 @@ class PendingReleases:
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
         give_up_at = now + self._machine().limits.attach_ms / 1000
-        pending = _PendingRelease(
-            command, waiter.index, now + self._limits.lock_grace_ms / 1000, give_up_at
-        )
+        release_at = now + self._limits.lock_grace_ms / 1000
+        unauthorized = waiter.permit if waiter.standing is None else None
+        pending = _PendingRelease(command, waiter.index, release_at, give_up_at, unauthorized)
         self._drop(waiter.key)
         self.by_key[waiter.key] = pending
         self._deadlines.add(pending)
@@ -185,7 +199,11 @@ class PendingReleases:
                 pending.deadline = retry_at
                 self._deadlines.add(pending)
 
-        self._submit(pending.command, pending.give_up_at, done)
+        access, client = self._machine().access, pending.unauthorized
+        if client is None:
+            self._submit(access.as_node(pending.command), pending.give_up_at, done)
+        else:
+            self._submit(client.credential.wrap(access, pending.command), pending.give_up_at, done)
 
     def _drop(self, key: bytes) -> None:
         pending = self.by_key.pop(key, None)
@@ -215,6 +233,7 @@ class LockHub:
         limits: ReplicaLimits,
         machine: Callable[[], StateMachine],
         submit: Submit,
+        unix_ms: UnixClock = no_clock,
     ) -> None:
         """`machine` is a getter, because installing a snapshot replaces the state machine."""
         self._alarm = alarm
@@ -223,6 +242,7 @@ class LockHub:
         self._submit = submit
         self._waiters: dict[Waiter, None] = {}
         self._by_key: dict[bytes, list[Waiter]] = {}
+        self._permits: Permits[Waiter] = Permits(unix_ms, self._revoke)
         self._position_checks: Deadlines[Waiter] = Deadlines()
         self._to_wake: deque[Waiter] = deque()
         self._wakes_left = limits.lock_wakes
@@ -239,25 +259,41 @@ class LockHub:
         return bool(self._waiters or self._pending.by_key)
 
     def acquire(
-        self, command: Acquire, deadline: float, on_news: Callable[[], None]
+        self,
+        command: Acquire,
+        deadline: float,
+        on_news: Callable[[], None],
+        permit: Permit = ANONYMOUS_PERMIT,
+        submit: Submit | None = None,
     ) -> Waiter | Denied:
-        """Submit a lock request and track its state. `deadline` applies to the first response."""
+        """Submit a lock request and track its state. `deadline` applies to the first response.
+
+        `submit` replaces the plain submission in the name of the permit's user. The stream ends if
+        that user loses the right to the locks while the request is waiting.
+        """
         denied = self._denied(command)
         if denied is not None:
             return denied
         if not self._waiters:
             self._attach_at = self._alarm.now() + self._attach_period_s()
-        waiter = Waiter(self, command, on_news)
+        waiter = Waiter(self, command, on_news, permit)
         self._waiters[waiter] = None
         self._by_key.setdefault(command.key, []).append(waiter)
-        self._submit(command, deadline, lambda outcome: self._answered(waiter, outcome))
+        sent: Command = command
+        if submit is None and permit.credential.proofs:
+            sent = permit.credential.wrap(self._machine().access, command)
+        (submit or self._submit)(sent, deadline, lambda outcome: self._answered(waiter, outcome))
         return waiter
 
     def feed(self, commands: Sequence[Command]) -> None:
-        """Notify the streams whose lock requests changed. Call this after applying each entry."""
+        """Notify the streams whose lock requests changed. Call this after applying each entry,
+        with the entry's commands without their callers.
+        """
         if not self._waiters and not self._pending.by_key:
             return
         machine = self._machine()
+        if machine.rights_changed:
+            self._permits.review(machine)
         for command in commands:
             if isinstance(command, Acquire):
                 self._on_asked(command.key, machine.index)
@@ -294,6 +330,8 @@ class LockHub:
             retry_ms = self._limits.retry_ms
             self._end_all(Denied(Reason.NO_QUORUM, Outcome.UNKNOWN, text, retry_after_ms=retry_ms))
             return
+        if self._permits.expires_unix_ms:
+            self._permits.review(self._machine())
         self._check_positions(now)
         if now >= self._attach_at:
             self._attach(now)
@@ -341,6 +379,8 @@ class LockHub:
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
+            if queued:
+                self._track(waiter)
             result = self._machine().acquisition(waiter.key) or result
         if waiter.learn(result):
             waiter.wake()
@@ -356,6 +396,8 @@ class LockHub:
             return
         del self._waiters[waiter]
         self._position_checks.discard(waiter)
+        if waiter.is_tracked:
+            self._permits.discard(waiter)
         others = self._by_key[waiter.key]
         others.remove(waiter)
         if not others:
@@ -380,10 +422,24 @@ class LockHub:
         machine = self._machine()
         if not waiter.index or machine.index < waiter.index:
             return
+        if not waiter.is_tracked and waiter.is_queued:
+            self._track(waiter)
         standing = machine.acquisition(waiter.key)
         if standing is not None and waiter.learn(standing) and not waiter.is_due:
             waiter.is_due = True
             self._to_wake.append(waiter)
+
+    def _track(self, waiter: Waiter) -> None:
+        """Start to check a waiter's right. This node must have applied the waiter's request."""
+        need = all_of([Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names])
+        waiter.is_tracked = True
+        self._permits.add(waiter, waiter.permit, need, self._machine())
+
+    def _revoke(self, waiter: Waiter, refused: Refused) -> None:
+        """End a waiter's stream, unless it holds the lock. The store never grants its request."""
+        found = self._machine().acquisition(waiter.key)
+        if found is None or found.standing is not LockRequestState.GRANTED:
+            waiter.end(Denied(refused.reason, Outcome.NOT_APPLIED, refused.message))
 
     def _check_positions(self, now: float) -> None:
         for waiter in self._position_checks.take_due(now):
@@ -410,7 +466,7 @@ class LockHub:
         standings = (
             waiter.standing
             for waiter in self._waiters
-            if waiter.is_queued and not waiter.lives_by_its_lease(longest_ms)
+            if waiter.is_queued and not (waiter.ended or waiter.lives_by_its_lease(longest_ms))
         )
         places = sorted({each.place for each in standings if each is not None})
         for start in range(0, len(places), ATTACHED_PLACES):

@@ -1,12 +1,13 @@
 """The outcomes of requests, and the tracking of callers' deadlines."""
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.layouts import value
 from kvraft.core.results import Result
+from kvraft.core.rights import Denial
 from kvraft.problems import Problem
 
 # -- Outcomes: a result of the state machine, or an error
@@ -22,6 +23,8 @@ class Answer:
     revision: int
     index: int
     """Log index of the command's entry."""
+    denial: Denial | None = None
+    """Why access control has refused the command, or would have refused it but for a dry run."""
 
 
 @value
@@ -37,6 +40,8 @@ class Denied:
     """Suggested retry delay. 0 means that waiting will not help, and None selects the default."""
     advice: str = ""
     """What the client can do about the error; empty if there is no advice."""
+    more: Mapping[str, str] | None = None
+    """Further details for the client. They are not sent between nodes."""
 
     def __str__(self) -> str:
         return f"{self.message}; {self.advice}" if self.advice else self.message

@@ -14,9 +14,11 @@ from kvraft.consensus.interface import (
     Role,
     SnapshotSource,
 )
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
+    As,
     Bootstrap,
     Command,
     Configure,
@@ -231,6 +233,7 @@ class Replica:
         """
         self.name = name
         self.now = environment.now
+        self.mode_changes, self._mode = 0, Mode.OFF
         self.version = version
         self._named = cluster_name
         self.machine = StateMachine()
@@ -260,8 +263,8 @@ class Replica:
     def _build_parts(self) -> None:
         consensus, limits, environment = self.consensus, self._limits, self._environment
         self.admission = Admission(self._request_limits, limits)
-        self.watches = WatchHub(environment, limits, lambda: self.machine)
-        self.locks = LockHub(environment, limits, lambda: self.machine, self.submit)
+        self.watches = WatchHub(environment, limits, lambda: self.machine, self.unix_ms)
+        self.locks = LockHub(environment, limits, lambda: self.machine, self.submit, self.unix_ms)
         self.retries = Retries(self, limits, validate=self._validate, wake=environment.wake)
         self.contention = Contention()
         self.applied_at = environment.now()
@@ -427,6 +430,9 @@ class Replica:
     @property
     def term(self) -> int:
         return self.consensus.term
+
+    def unix_ms(self) -> int:
+        return int(self._environment.unix_time() * 1000)
 
     def quorum_reachable(self) -> bool:
         return self.consensus.quorum_reachable()
@@ -606,9 +612,11 @@ class Replica:
         machine = self.machine
         results = machine.apply(index, entry)
         self._snapshotter.on_applied(len(payload))
+        if machine.rights_changed:
+            self._follow_mode()
         self.watches.feed(machine.changes)
-        self.locks.feed(entry.commands)
-        self.contention.observe(entry.commands, results, machine.lock_changes)
+        self.locks.feed(machine.commands)
+        self.contention.observe(machine.commands, results, machine.lock_changes)
         for result in results:
             if isinstance(result, _MEMBER_RESULTS):
                 self._members_changed()
@@ -620,7 +628,7 @@ class Replica:
             # Propose another entry to expire the remaining leases and locks.
             self._environment.wake()
         self.timings.on_applied(index, begun, None if flight is None else flight.proposed_at)
-        return AppliedBatch(results, machine.revisions)
+        return AppliedBatch(results, machine.revisions, machine.audit)
 
     def begin_load(self, source: SnapshotSource) -> Loading:
         """Start loading a snapshot into a new state machine, while the current one stays in use."""
@@ -633,6 +641,7 @@ class Replica:
         self._hashes.abort()
         self.machine = loading.machine()
         assert self.machine.index <= index, "a snapshot holds nothing newer than its index"
+        self._follow_mode()
         self.watches.replaced()
         self.locks.replaced()
         self.contention.replaced(self.machine.places())
@@ -744,9 +753,16 @@ class Replica:
             self._leading.reconfiguration.request(self.machine, wanted, deadline, done)
 
     def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
-        machine, kind = self.machine, command.__class__
+        machine = self.machine
+        bare = command.command if command.__class__ is As else command
+        kind = bare.__class__
         if kind is Configure:
-            self._reconfigure(cast("Configure", command), deadline, done)
+            # A membership change takes effect before `apply`, which therefore cannot authorize it.
+            denial = machine.denial(command) if machine.access.mode is Mode.ON else None
+            if denial is None:
+                self._reconfigure(cast("Configure", bare), deadline, done)
+            else:
+                done(Answer(denial.refused, machine.revision, machine.index, denial))
             return
         denied = self.admission.check(command, machine)
         if denied is not None:
@@ -755,7 +771,7 @@ class Replica:
         if machine.version < LARGE_VALUES_SINCE and (early := self._too_large_yet(command)):
             done(early)
             return
-        first = TRAITS[kind].is_urgent and goes_first(command, machine)
+        first = TRAITS[kind].is_urgent and goes_first(bare, machine)
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
         self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
@@ -805,6 +821,11 @@ class Replica:
     def _submit_own(self, command: OwnCommand, done: Done) -> None:
         """Queue one of the leader's internal commands, with priority and without a deadline."""
         self._batcher.submit(command, float("inf"), done, first=True)
+
+    def _follow_mode(self) -> None:
+        if (mode := self.machine.access.mode) is not self._mode:
+            self._mode = mode
+            self.mode_changes += 1
 
     def _members_changed(self) -> None:
         machine, listed = self.machine, self.machine.configuration

@@ -39,7 +39,7 @@ class Reports:
         """Send this node's status report to every peer whose version supports status reports."""
         self._newest[self._name] = (0.0, report)
         report = shortened(report)
-        plain = replace(report, free_disk_bytes=None, waits=())
+        plain = replace(report, free_disk_bytes=None, waits=(), is_peer_port_open=False)
         self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
             if not says(hello):  # forget the last report of a peer that was downgraded

@@ -7,9 +7,10 @@ then is the write sent again, so it is applied at most once.
 
 from collections.abc import Callable
 from math import inf
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from kvraft.core.commands import (
+    As,
     Command,
     LeaseKeepAlive,
     Mutation,
@@ -20,6 +21,7 @@ from kvraft.core.commands import (
     SessionClose,
     SessionRequestId,
     encode_command,
+    unwrapped,
 )
 from kvraft.core.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
@@ -95,7 +97,7 @@ class Retries:
         - `Denied` with UNKNOWN: no result arrived in time, and an attempt had an unknown outcome.
         """
         request: _Command
-        if isinstance(command, _WRITES):
+        if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
                 request.wait(None, first=False)
@@ -165,7 +167,8 @@ class Retries:
 
     def _close(self, session_id: int, deadline: float) -> None:
         """Close a session, which frees the results that no later write has acknowledged."""
-        closing = _Command(self, SessionClose(session_id), deadline, lambda _: None)
+        command = self.node.machine.access.as_node(SessionClose(session_id))
+        closing = _Command(self, command, deadline, lambda _: None)
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
         closing.attempt()
 
@@ -249,7 +252,8 @@ class _Command:
         if isinstance(outcome, Answer):
             self._finish(outcome)
         else:
-            self._on_denied(outcome, may_repeat=isinstance(self._command, LeaseKeepAlive))
+            is_keepalive = isinstance(unwrapped(self._command), LeaseKeepAlive)
+            self._on_denied(outcome, may_repeat=is_keepalive)
 
     def _on_denied(self, denied: Denied, *, may_repeat: bool) -> None:
         """Handle a failed attempt. `may_repeat` permits a retry after an unknown outcome."""
@@ -280,23 +284,27 @@ class _Write(_Command):
 
     __slots__ = ()
 
-    _command: Mutation | Request
+    _command: Mutation | Request | As
 
     def attempt(self) -> None:
         retries, command = self._retries, self._command
         node, sessions = retries.node, retries.sessions
         if self._identity is not None:
-            node.follow_up(Resolve(self._identity), self.deadline, self._on_resolved)
+            query = node.machine.access.as_node(Resolve(self._identity))
+            node.follow_up(query, self.deadline, self._on_resolved)
             return
         self._identity = identity = sessions.issue()
         if identity is None:
             if not sessions.is_suspended:
                 self._wait_for_session()
                 return
-        elif isinstance(command, Request):
-            command = Request(command.mutation, command.condition, identity, command.fences)
         else:
-            command = Request(command, None, identity)
+            write: Any = command.command if isinstance(command, As) else command
+            if isinstance(write, Request):
+                write = Request(write.mutation, write.condition, identity, write.fences)
+            else:
+                write = Request(write, None, identity)
+            command = As(command.caller, write, True) if isinstance(command, As) else write
         submit = node.follow_up if self.is_followed_up else node.submit
         submit(command, self.deadline, self._on_outcome)
 

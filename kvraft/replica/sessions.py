@@ -95,7 +95,8 @@ class SessionPool:
         """Start to open another session, unless that is in progress or the pool is full."""
         if not self._is_opening and len(self._sessions) < self._limits.node_sessions:
             self._is_opening = True
-            self._node.follow_up(SessionOpen(), self._node.now() + OPEN_S, self._opened)
+            command = self._node.machine.access.as_node(SessionOpen())
+            self._node.follow_up(command, self._node.now() + OPEN_S, self._opened)
 
     def forget(self, session_id: int) -> None:
         """Stop using a session that has been closed or has expired."""

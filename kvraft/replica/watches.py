@@ -8,9 +8,12 @@ from enum import Enum
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.history import Event, Revision
 from kvraft.core.machine import StateMachine
+from kvraft.core.results import Refused
+from kvraft.replica.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, Denied
 
@@ -55,6 +58,16 @@ class WatchSpec:
                 return key.startswith(self.start)
             case Kind.RANGE:
                 return self.start <= key and (self.end is None or key < self.end)
+
+    def need(self) -> Grant:
+        """Return the grant that the watch's client must have for as long as the watch is open."""
+        match self.kind:
+            case Kind.KEY:
+                return Grant.of_key(Verb.READ, self.start)
+            case Kind.PREFIX:
+                return Grant.of_prefix(Verb.READ, self.start)
+            case Kind.RANGE:
+                return Grant(Verb.READ, self.start, self.end)
 
     def wants(self, event: Event) -> bool:
         return not (self.no_deletes if event.record is None else self.no_puts)
@@ -499,7 +512,14 @@ class Alarm(Protocol):
 
 CLOSED = "CLOSED"
 """Metric label for a watch whose client cancelled it or disconnected."""
-WATCH_ENDS = (CLOSED, Reason.COMPACTED.value, Reason.NO_QUORUM.value, Reason.SHUTTING_DOWN.value)
+WATCH_ENDS = (
+    CLOSED,
+    Reason.COMPACTED.value,
+    Reason.NO_QUORUM.value,
+    Reason.SHUTTING_DOWN.value,
+    Reason.UNAUTHENTICATED.value,
+    Reason.PERMISSION_DENIED.value,
+)
 """All reasons for which a watch can be closed."""
 
 
@@ -507,7 +527,11 @@ class WatchHub:
     """Distributes events to the watches of a node, and wakes their streams."""
 
     def __init__(
-        self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
+        self,
+        alarm: Alarm,
+        limits: ReplicaLimits,
+        past: Callable[[], StateMachine],
+        unix_ms: UnixClock = no_clock,
     ) -> None:
         """`past` returns the current state machine, which changes when a snapshot is installed."""
         self.limits = limits
@@ -517,6 +541,7 @@ class WatchHub:
         self._topics = Topics()
         self._watchers: dict[Watcher, None] = {}
         self._needing_leader: dict[Watcher, None] = {}
+        self._permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
         self._marks: Deadlines[Watcher] = Deadlines()
         self._news: dict[Topic, None] = {}
         self._to_wake: deque[Watcher] = deque()
@@ -541,11 +566,17 @@ class WatchHub:
         return max(behind, default=0)
 
     def open(
-        self, spec: WatchSpec, start: int | None, progress_ms: int, on_news: Callable[[], None]
+        self,
+        spec: WatchSpec,
+        start: int | None,
+        progress_ms: int,
+        on_news: Callable[[], None],
+        permit: Permit = ANONYMOUS_PERMIT,
     ) -> Watcher | WatchEnd | Denied:
         """Open a watch at revision `start`, or after the current revision if `start` is None.
 
         In the second case, run a read barrier first, so that the current revision is not stale.
+        While access control is on, the watch ends as soon as its client may not read all its keys.
         """
         past = self.past()
         # Revision 1 is the empty store, which has no events.
@@ -564,7 +595,8 @@ class WatchHub:
         if spec.needs_leader:
             self._needing_leader[watcher] = None
         self._marks.add(watcher)
-        return watcher
+        self._permits.add(watcher, permit, spec.need(), past)
+        return watcher.ended or watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
         """Buffer new events for the watches. Call this right after applying each log entry."""
@@ -574,6 +606,8 @@ class WatchHub:
         self._known = past.revision
         for revision in revisions:
             self._buffer(revision)
+        # A watch that ends now must know of the buffered events, or it would resume after them.
+        self._permits.review(past)
         if past.compacted_revision > self._marked_behind:
             self._mark_before_compaction(past)
         if self._news:
@@ -586,6 +620,7 @@ class WatchHub:
             topic.clear(known)
         self._size_bytes = 0
         self._news.clear()
+        self._permits.review(self.past())
         self._alarm.wake()
 
     def tick(self, now: float, *, is_led: bool) -> None:
@@ -594,6 +629,8 @@ class WatchHub:
             self._led_at = now
         if not self._watchers:
             return
+        if self._permits.expires_unix_ms:
+            self._permits.review(self.past())
         if not is_led and self._needing_leader and self._is_leaderless(now):
             text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
             for watcher in list(self._needing_leader):
@@ -617,6 +654,7 @@ class WatchHub:
         del self._watchers[watcher]
         self._needing_leader.pop(watcher, None)
         self._marks.discard(watcher)
+        self._permits.discard(watcher)
         watcher.topic.readers.pop(watcher, None)
         self._topics.leave(watcher.topic)
         if not watcher.topic.members:
@@ -640,6 +678,10 @@ class WatchHub:
             text, retry_ms = "this node knows no leader", self.limits.retry_ms
             return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         return None
+
+    @staticmethod
+    def _revoke(watcher: Watcher, refused: Refused) -> None:
+        watcher.end(refused.reason, refused.message)
 
     def _is_leaderless(self, now: float) -> bool:
         return (now - self._led_at) * 1000 >= self.limits.watch_leaderless_ms

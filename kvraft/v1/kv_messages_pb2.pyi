@@ -64,7 +64,7 @@ CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_SERIALIZABLE: Consistency
 
 class ResponseHeader(_message.Message):
-    __slots__ = ("cluster_id", "node", "revision", "raft_term", "replayed", "reply_omitted", "age_ms")
+    __slots__ = ("cluster_id", "node", "revision", "raft_term", "replayed", "reply_omitted", "age_ms", "filtered")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -72,6 +72,7 @@ class ResponseHeader(_message.Message):
     REPLAYED_FIELD_NUMBER: _ClassVar[int]
     REPLY_OMITTED_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    FILTERED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     node: str
     revision: int
@@ -79,7 +80,8 @@ class ResponseHeader(_message.Message):
     replayed: bool
     reply_omitted: bool
     age_ms: int
-    def __init__(self, cluster_id: _Optional[int] = ..., node: _Optional[str] = ..., revision: _Optional[int] = ..., raft_term: _Optional[int] = ..., replayed: bool = ..., reply_omitted: bool = ..., age_ms: _Optional[int] = ...) -> None: ...
+    filtered: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., node: _Optional[str] = ..., revision: _Optional[int] = ..., raft_term: _Optional[int] = ..., replayed: bool = ..., reply_omitted: bool = ..., age_ms: _Optional[int] = ..., filtered: bool = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease_id", "value_omitted")

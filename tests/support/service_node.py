@@ -79,6 +79,7 @@ class ScriptedNode:
         self.contention = Contention()
         self.timings = Timings(self.now)
         self.applied_at = self.now()
+        self.unix_ms, self.mode_changes = lambda: 0, 0
 
     def form(self) -> None:
         """Make the node a member of a cluster of three."""
@@ -89,8 +90,8 @@ class ScriptedNode:
         machine = self.machine
         (result,) = machine.apply(machine.index + 1, Entry(self.time_ms, (command,)))
         self.watches.feed(machine.changes)
-        self.locks.feed((command,))
-        self.contention.observe((command,), (result,), machine.lock_changes)
+        self.locks.feed(machine.commands)
+        self.contention.observe(machine.commands, (result,), machine.lock_changes)
         return Answer(result, machine.revision, machine.index)
 
     # -- what the hub asks of a node's driver

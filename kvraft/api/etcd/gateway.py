@@ -11,15 +11,17 @@ from typing import Any, Final
 from kvraft.api.context import FENCE_KEY, RequestContext
 from kvraft.api.errors import CallError, invalid, require
 from kvraft.api.etcd.errors import NO_LEADER, EtcdError
+from kvraft.api.gatekeeper import Gatekeeper
 from kvraft.api.gateway import Gateway, GetState
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.requests import LINEARIZABLE, ReadOptions, fences_in
 from kvraft.api.services import Handler
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Request
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.validation import fences_refusal, shown
-from kvraft.replica.interface import Node
+from kvraft.replica.credentials import Need, all_of
 from kvraft.replica.outcomes import Denied, Done
 from kvraft.replica.retries import Cancellable
 
@@ -42,18 +44,23 @@ class EtcdGateway(Gateway):
     """
 
     def __init__(
-        self, node: Node, limits: ServiceLimits, requests: RequestLimits, *, takes_fences: bool
+        self,
+        gatekeeper: Gatekeeper,
+        limits: ServiceLimits,
+        requests: RequestLimits,
+        *,
+        takes_fences: bool,
     ) -> None:
-        super().__init__(node, limits)
-        self._barriers = self._retries = node.retries
+        super().__init__(gatekeeper.node, limits, gatekeeper)
+        self._attempts = self._retries = gatekeeper.node.retries
         self._requests, self._takes_fences = requests, takes_fences
 
-    def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable:
+    def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Apply a command at most once. `Retries.submit` describes the possible outcomes."""
         if context.metadata and (fences := self._admit(context)):
             assert isinstance(command, Mutation), "only writes of keys take fences"
             command = Request(command, fences=fences)
-        return self._retries.submit(command, context.deadline(self._limits), done)
+        return Gateway.submit(self, context, command, done)
 
     def read(
         self,
@@ -61,19 +68,23 @@ class EtcdGateway(Gateway):
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
+        need: Need | None = None,
     ) -> None:
         """Start a read. A read with fences is linearizable, because a lagging node may not know yet
         that a lock has a new holder.
         """
         if context.metadata and (fences := self._admit(context)):
-            state = partial(self._fenced_state, options, fences)
-            Gateway.read(self, context, LINEARIZABLE, lambda get: done(partial(state, get)), reads)
+            locks = all_of(Grant.of_key(Verb.LOCK, fence.lock) for fence in fences)
+            state = partial(self._fenced_state, context, need or context.need, options, fences)
+            Gateway.read(
+                self, context, LINEARIZABLE, lambda get: done(partial(state, get)), reads, locks
+            )
             return
         if options.serializable and self._lacks_own_writes():
             options = options._replace(
                 min_revision=max(options.min_revision, self._retries.revision)
             )
-        Gateway.read(self, context, options, done, reads)
+        Gateway.read(self, context, options, done, reads, need)
 
     def admitting(self, handler: Handler) -> Handler:
         """Wrap a handler so that the call's metadata is checked, whatever the handler does."""
@@ -116,15 +127,21 @@ class EtcdGateway(Gateway):
         node = self._node
         return node.machine.revision < self._retries.revision and node.quorum_reachable()
 
-    def _fenced_state(
-        self, options: ReadOptions, fences: tuple[Fence, ...], confirmed: GetState
+    def _fenced_state(  # noqa: PLR0917 - `read` binds all but the last
+        self,
+        context: RequestContext,
+        need: Need,
+        options: ReadOptions,
+        fences: tuple[Fence, ...],
+        confirmed: GetState,
+        own_need: Need | None = None,
     ) -> StateMachine:
         machine = confirmed()
         for fence in fences:
             if not machine.holds(fence.lock, fence.token):
                 text = f"token {fence.token} of lock {shown(fence.lock)} is not valid"
                 raise CallError(Reason.STALE_FENCE, Outcome.NOT_APPLIED, text)
-        return self._state(options, None)
+        return self._state(context, need, options, None, own_need)
 
 
 def _no_leader() -> EtcdError:

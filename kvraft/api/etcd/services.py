@@ -41,8 +41,9 @@ class EtcdServices:
     ) -> None:
         self._services = services
         limits, requests = services.limits, services.calls.requests
-        self._gateway = EtcdGateway(node, limits, requests, takes_fences=True)
-        self._unfenced = EtcdGateway(node, limits, requests, takes_fences=False)
+        keeper = services.gatekeeper
+        self._gateway = EtcdGateway(keeper, limits, requests, takes_fences=True)
+        self._unfenced = EtcdGateway(keeper, limits, requests, takes_fences=False)
         calls = Calls(self._gateway, requests, limits, services.buffers)
         headers = Headers(node)
 

@@ -21,6 +21,7 @@ from kvraft.frontends.grpc.status import (
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
+from kvraft.replica.credentials import ABSENT, Credential
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
@@ -55,10 +56,12 @@ class GrpcioServer:
         self._server = server = grpc.aio.server(
             options=server_options(limits), maximum_concurrent_rpcs=limits.all_calls()
         )
+        has_certificates = tls is not None and tls.client_auth is not ClientAuth.NONE
         handlers: dict[str, dict[str, Any]] = {}
         for path, method in all_methods(services).items():
             _, service, name = path.split("/")
-            handlers.setdefault(service, {})[name] = _handler_of(services, method)
+            handler = _handler_of(services, method, has_certificates=has_certificates)
+            handlers.setdefault(service, {})[name] = handler
         for service, own in handlers.items():
             server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, own),))
             server.add_registered_method_handlers(service, own)
@@ -98,7 +101,15 @@ class _Codec:
         return data
 
 
-def _handler_of(services: Services, method: Method) -> Any:
+def _certificate_of(rpc: grpc.aio.ServicerContext[Any, Any]) -> Credential:
+    """Return the same names as `metadata.certificate_of`."""
+    known = rpc.auth_context()
+    parts = ("peer_uri", "peer_dns", "x509_common_name")
+    names = (name for part in parts for name in known.get(part, ()))
+    return Credential.of_certificate(name.decode(errors="replace") for name in names)
+
+
+def _handler_of(services: Services, method: Method, *, has_certificates: bool) -> Any:
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
     codec = _Codec(method, services.limits)
     decode = codec.decode_each if method.streams_requests else codec.decode
@@ -106,8 +117,9 @@ def _handler_of(services: Services, method: Method) -> Any:
 
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:
-            metadata = (rpc.invocation_metadata() or ()) if method.checks_cluster else ()
-            context = context_of(services, method, rpc.peer(), metadata, rpc.time_remaining())
+            metadata, timeout = rpc.invocation_metadata() or (), rpc.time_remaining()
+            certificate = _certificate_of(rpc) if has_certificates else ABSENT
+            context = context_of(services, method, rpc.peer(), metadata, timeout, certificate)
             request = decode(request)
             if not method.streams_responses:
                 response = await method.handler(request, context)

@@ -8,6 +8,7 @@ from grpc_health.v1 import health_pb2
 from kvraft.api.calls import Send
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import StatusCode
+from kvraft.api.needs import ANY_USER
 from kvraft.api.requests import decoded
 from kvraft.api.services import SERVICES, Method, Services
 from kvraft.frontends.grpc.reflection import REFLECTION, ReflectionService
@@ -22,12 +23,14 @@ def all_methods(services: Services) -> Mapping[str, Method]:
         {*SERVICES, _HEALTH.full_name, *(path.split("/")[1] for path in etcd)}
     )
     check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
+    # Health checks need no credential, because probes have none.
+    reflect = services.requiring(ANY_USER, reflection.serve)
     standard = {
         f"/{_HEALTH.full_name}/Check": Method(check, health.check),
         f"/{_HEALTH.full_name}/Watch": Method(watch, health.watch),
         # Older gRPC packages lack the types of `List`. Its request is empty, so any type will do.
         f"/{_HEALTH.full_name}/List": Method(check, health.list, is_encoded=True),
-        f"/{REFLECTION.full_name}/{describe.name}": Method(describe, reflection.serve),
+        f"/{REFLECTION.full_name}/{describe.name}": Method(describe, reflect),
     }
     for method in standard.values():
         method.checks_cluster = False

@@ -21,6 +21,7 @@ from kvraft.api.errors import CallError, StatusCode, details_of
 from kvraft.api.services import Method, Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response
+from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
 from kvraft.v1 import kv_pb2
 
 JSON_TYPE: Final = "application/json"
@@ -63,6 +64,8 @@ STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.OUT_OF_RANGE: 400,
     StatusCode.UNAVAILABLE: 503,
     StatusCode.DATA_LOSS: 500,
+    StatusCode.UNAUTHENTICATED: 401,
+    StatusCode.PERMISSION_DENIED: 403,
 }
 UNKNOWN_STATUS: Final = 504
 """HTTP status of every error after which the write may or may not have been applied."""
@@ -98,6 +101,8 @@ class ProblemError(Exception):
         retry_ms = self.members.get("retry_after_ms")
         if retry_ms and self.status in (429, 503):
             headers.append(("Retry-After", str(ceil(retry_ms / 1000))))
+        if self.status == HTTPStatus.UNAUTHORIZED:
+            headers.append(("WWW-Authenticate", 'Bearer realm="kvraft"'))
         return Response(self.status, headers, to_json(self.members) + b"\n")
 
 
@@ -239,15 +244,22 @@ class Rpcs:
     def __init__(self, services: Services) -> None:
         self._gateway, self._methods = services.gateway, services.methods
 
-    def context(self, request: Request, seconds: float | None = None) -> RequestContext:
-        cluster = request.headers.get(NAME_HEADER.lower())
-        return self._gateway.context(request.connection.peer, cluster, seconds)
+    def context(
+        self, request: Request, seconds: float | None = None, method: str = ""
+    ) -> RequestContext:
+        """Create a call's context. The credential is the request's own, never a proxy's claim."""
+        headers, connection = request.headers, request.connection
+        cluster = headers.get(NAME_HEADER.lower())
+        token = token_credential([headers[key] for key in TOKEN_KEYS if key in headers])
+        credential = token or connection.certificate
+        return self._gateway.context(connection.peer, cluster, seconds, (), credential, method)
 
     async def call(
         self, request: Request, name: str, message: Message, seconds: float | None = None
     ) -> Any:
         """Call a unary method and return its response; raise CallError on failure."""
-        return await self._methods[name].handler(message, self.context(request, seconds))
+        method = self._methods[name]
+        return await method.handler(message, self.context(request, seconds, method.name))
 
     async def call_json(self, request: Request, query: "Query") -> Response:
         """Serve a gRPC method over HTTP POST, using protobuf's JSON mapping for both bodies."""
@@ -269,7 +281,7 @@ class Rpcs:
             raise invalid(f"the body is not valid JSON for this method: {error}") from None
         _identify(request, given)
         handle = partial(_last_response, method) if method.streams_responses else method.handler
-        response = await handle(given, self.context(request, seconds))
+        response = await handle(given, self.context(request, seconds, method.name))
         text = await converted(
             response.ByteSize(),
             lambda: json_format.MessageToJson(response, indent=None, ensure_ascii=False),

@@ -17,6 +17,7 @@ from typing import NamedTuple, cast
 import h11
 
 from kvraft.api.buffers import BufferBudget
+from kvraft.frontends.metadata import certificate_of
 
 logger = logging.getLogger("kvraft")
 
@@ -135,6 +136,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
+        self.certificate = certificate_of(transport)
         self._others.add(self)
         self._end_after(self._limits.head_s)
 

@@ -119,6 +119,7 @@ HTTP_STATUS: Final[Mapping[StatusCode, int]] = {
     StatusCode.INVALID_ARGUMENT: 400,
     StatusCode.FAILED_PRECONDITION: 400,
     StatusCode.OUT_OF_RANGE: 400,
+    StatusCode.UNAUTHENTICATED: 401,
     StatusCode.PERMISSION_DENIED: 403,
     StatusCode.NOT_FOUND: 404,
     StatusCode.ALREADY_EXISTS: 409,
@@ -260,8 +261,10 @@ class JsonGateway:
         metadata = [
             (name.removeprefix(_METADATA_PREFIX), value) for name, value in request.headers.items()
         ]
-        caller, timeout = request.connection.peer, _timeout(request)
-        context = context_of(self._services, method, caller, metadata, timeout)
+        client, timeout = request.connection, _timeout(request)
+        context = context_of(
+            self._services, method, client.peer, metadata, timeout, client.certificate
+        )
         return context._replace(metadata=(*context.metadata, OVER_HTTP))
 
     def _headers(self) -> Headers:

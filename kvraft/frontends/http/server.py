@@ -12,6 +12,7 @@ from pathlib import PurePath
 from typing import Final
 
 from kvraft.api.errors import CallError
+from kvraft.api.needs import ANY_USER
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Outcome, Reason
@@ -20,6 +21,7 @@ from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     FOR_DATA,
     JSON_TYPE,
+    NAME_HEADER,
     SAFE,
     ProblemError,
     Query,
@@ -52,7 +54,9 @@ logger = logging.getLogger("kvraft")
 HEALTH: Final = ("/livez", "/readyz")
 """Health check paths. They also accept OPTIONS, which HAProxy sends by default."""
 OPEN_PATHS: Final = (*HEALTH, "/metrics")
-"""Paths that reveal no stored data."""
+"""Paths that reveal no stored data. They need no credential, and neither do etcd's /health and
+/version or the console's files.
+"""
 MONITORING_PATHS: Final = (*OPEN_PATHS, etcd.HEALTH_PATH)
 USUAL_PORTS: Final = ("", "80", "443")
 """Ports that the Origin check treats as equal, because browsers and proxies omit or add them."""
@@ -193,7 +197,7 @@ class HttpServer:
         self._rpcs, self._keys = rpcs, Keys(rpcs, watches)
         self._routes: dict[str, Route] = {
             "/v1/watch": watches.stream,
-            "/v1/slow": metrics.slow,
+            "/v1/slow": partial(self._for_users, metrics.slow),
             "/metrics": metrics.answer,
             "/livez": self._livez,
             "/readyz": self._readyz,
@@ -312,7 +316,8 @@ class HttpServer:
         path = request.path
         self._check_origin(request, path)
         require_id(self._gateway.cluster_id, request.headers.get(CLUSTER_HEADER.lower()))
-        self._rpcs.context(request)  # raises if the request names another cluster
+        named = request.headers.get(NAME_HEADER.lower())
+        self._gateway.context(request.connection.peer, named, None)  # raises for another cluster
         return await self._route(request, path)(request, query)
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
@@ -365,6 +370,12 @@ class HttpServer:
         if self._etcd is not None and path.startswith(etcd.PREFIXES):
             return self._etcd
         return self._call if path.startswith("/kvraft.") else self._page
+
+    async def _for_users(self, route: Route, request: Request, query: Query) -> Response | None:
+        """Serve a route that has no method of the API behind it, to any valid caller."""
+        context = self._rpcs.context(request, None, request.path)
+        await self._services.gatekeeper.require(context, ANY_USER)
+        return await route(request, query)
 
     async def _capabilities(self, request: Request, _query: Query) -> Response:
         """Serve `OPTIONS *`, which clients use as a ping."""

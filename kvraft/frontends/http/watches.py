@@ -5,7 +5,10 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
+from kvraft.api.needs import ANY_USER
+from kvraft.api.requests import ReadOptions
 from kvraft.api.services import Services
 from kvraft.frontends.http.calls import (
     FOR_DATA,
@@ -24,9 +27,8 @@ from kvraft.frontends.http.calls import (
     whole_number,
 )
 from kvraft.frontends.http.connection import Request, Response
-from kvraft.v1 import kv_pb2, watch_pb2
+from kvraft.v1 import watch_pb2
 
-GET: Final = "/kvraft.v1.KVService/Get"
 WATCH: Final = "/kvraft.v1.WatchService/Watch"
 TYPES: Final = {watch_pb2.EVENT_TYPE_PUT: "put", watch_pb2.EVENT_TYPE_DELETE: "delete"}
 CAUSES: Final = {
@@ -69,8 +71,13 @@ class Watches:
         Such a revision must come from another cluster. The watch would silently skip all changes up
         to that revision.
         """
-        if revision > self._services.gateway.revision:  # this node may lag, so ask the leader
-            await self._rpcs.call(request, GET, kv_pb2.GetRequest(key=b"any", revision=revision))
+        gateway = self._services.gateway
+        if revision > gateway.revision:  # this node may lag, so ask the leader
+            options = ReadOptions(revision=revision)
+            await gateway.view(self._context(request), lambda _: None, options, need=ANY_USER)
+
+    def _context(self, request: Request) -> RequestContext:
+        return self._rpcs.context(request, None, self._services.methods[WATCH].name)
 
     async def changed(self, request: Request, key: bytes, after: int, seconds: float) -> int | None:
         """Wait for a key to change after revision `after`, and return None when it does.
@@ -90,7 +97,7 @@ class Watches:
         wanted = watch_pb2.WatchRequest(key=key, start_revision=after + 1)
         try:
             async with asyncio.timeout(seconds):
-                await self._watch(wanted, self._rpcs.context(request), see)
+                await self._watch(wanted, self._context(request), see)
         except _ChangedError:
             return None
         except TimeoutError:
@@ -121,7 +128,7 @@ class Watches:
             wanted = _wanted(request, query)
             query.end()
             await self._require_seen(request, wanted.start_revision - 1)
-            await self._watch(wanted, self._rpcs.context(request), tell)
+            await self._watch(wanted, self._context(request), tell)
         except (CallError, ProblemError) as error:
             # A browser's `EventSource` gives up on any status but 200 and hides the error from the
             # page, so send the error as an event.

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from kvraft.api.context import FENCE_KEY, RequestContext
 from kvraft.api.errors import CallError, StatusCode
@@ -29,7 +29,8 @@ from kvraft.frontends.grpc.status import (
     status_for,
     unexpected,
 )
-from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of
+from kvraft.frontends.metadata import CLUSTER_KEY, TOKEN_KEYS, Metadata, context_of
+from kvraft.replica.credentials import Credential
 
 logger = logging.getLogger("kvraft")
 
@@ -53,6 +54,13 @@ _USUAL: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
+class Client(NamedTuple):
+    """The other end of a connection."""
+
+    address: str
+    certificate: Credential
+
+
 class Router:
     """Finds the method of each new stream, and holds what all calls share."""
 
@@ -70,8 +78,9 @@ class Router:
         self.own_rules = Rules(own, DEADLINE_EXCEEDED, 0.0, CANCEL)
         self._etcd_rules = Rules(etcd, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
+        common = (CLUSTER_KEY, FENCE_KEY, *TOKEN_KEYS)
         self._metadata_keys = {
-            method: {key.encode() for key in (CLUSTER_KEY, FENCE_KEY, *method.metadata_keys)}
+            method: {key.encode() for key in (*common, *method.metadata_keys)}
             for method in self._methods.values()
         }
 
@@ -80,7 +89,7 @@ class Router:
         calls = self.services.unary_calls.count
         return self.open_streams > self._unreserved_streams or calls >= self._unreserved_calls
 
-    def route(self, stream: Stream, headers: Headers, caller: str, received_at: float) -> None:
+    def route(self, stream: Stream, headers: Headers, caller: Client, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
         fields = dict(headers)
         is_usual = fields.items() >= _USUAL and b"grpc-encoding" not in fields
@@ -99,7 +108,7 @@ class Router:
         if method.is_etcd:
             stream.rules = self._etcd_rules
         metadata: Metadata = ()
-        if method.checks_cluster and (keys := self._metadata_keys[method] & fields.keys()):
+        if keys := self._metadata_keys[method] & fields.keys():
             metadata = [(k.decode(), value.decode("latin-1")) for k, value in headers if k in keys]
             if (size := sum(len(value) + 200 for _, value in metadata)) > STREAM_BYTES:
                 stream.retain(size)
@@ -129,7 +138,7 @@ class _Call:
     __slots__ = ("_caller", "_is_started", "_metadata", "_method", "_router", "_stream")
 
     def __init__(
-        self, router: Router, stream: Stream, method: Method, caller: str, metadata: Metadata
+        self, router: Router, stream: Stream, method: Method, caller: Client, metadata: Metadata
     ) -> None:
         self._router, self._stream, self._method = router, stream, method
         self._caller, self._metadata = caller, metadata
@@ -147,7 +156,8 @@ class _Call:
     def _context(self) -> RequestContext:
         router, deadline = self._router, self._stream.deadline
         timeout = None if deadline is None else deadline - router.loop.time()
-        return context_of(router.services, self._method, self._caller, self._metadata, timeout)
+        services, (address, certificate) = router.services, self._caller
+        return context_of(services, self._method, address, self._metadata, timeout, certificate)
 
     def _status_of(self, error: Exception) -> Status:
         if isinstance(error, CallError | StatusError):

@@ -8,10 +8,11 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, NamedTuple, cast
 
-from kvraft.frontends.grpc.nghttp2.calls import Router
+from kvraft.frontends.grpc.nghttp2.calls import Client, Router
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
+from kvraft.frontends.metadata import certificate_of
 
 SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,
@@ -90,7 +91,8 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(0)
-        self._caller = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
+        address = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
+        self._caller = Client(address, certificate_of(transport))
         self._connections.add(self)
         self.flush_soon()
 

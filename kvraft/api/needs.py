@@ -1,0 +1,117 @@
+"""The right that each method needs. A method without a row needs ADMIN.
+
+A method that is one read or write (`Answering`) has no row. `apply` authorizes its command, or its
+`ReadCall` states the need, which is ADMIN by default. Any other method is checked before its
+handler runs. The same need then applies to the handler's reads, unless a read states another.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from kvraft.core.access_commands import Grant, Mode, Verb
+from kvraft.core.machine import StateMachine
+from kvraft.core.rights import Rights
+from kvraft.replica.credentials import Check, Need
+
+
+def _any_user(_machine: StateMachine, _rights: Rights) -> None:
+    """Allow every valid caller."""
+
+
+def _public(_machine: StateMachine, _rights: Rights) -> None:
+    """Allow everybody. The gatekeeper does not even look at the credential."""
+
+
+ADMIN: Final = Grant(Verb.ADMIN)
+OPERATE: Final = Grant(Verb.OPERATE)
+ANY_USER: Final[Check] = _any_user
+"""The request needs a valid credential, but no grant."""
+PUBLIC: Final[Check] = _public
+"""The request needs no credential."""
+PER_REQUEST: Final = None
+"""The call opens without a check, because each of its commands, reads and watches is checked. A
+read that states no need of its own needs ADMIN.
+"""
+
+
+class Visibility:
+    """The need of a listing: every user may ask, and sees only the names that it has rights to.
+
+    The check records the caller's rights, so create one object for each request.
+    """
+
+    __slots__ = ("rights",)
+
+    def __init__(self) -> None:
+        self.rights: Rights | None = None
+        """The caller's rights in the state that is being read; None if access control is not on."""
+
+    def __call__(self, machine: StateMachine, rights: Rights) -> None:
+        self.rights = rights if machine.access.mode is Mode.ON else None
+
+    def hides(self, verb: Verb) -> bool:
+        """Return whether a listing of keys (READ) or locks (LOCK) may be incomplete.
+
+        The answer depends only on the rights, so it does not reveal whether hidden names exist.
+        """
+        rights = self.rights
+        return rights is not None and not (rights.allows(Verb.SEE) or rights.allows(verb))
+
+    def sees_key(self, key: bytes) -> bool:
+        return self.rights is None or self.rights.sees_key(key)
+
+    def sees_lock(self, name: bytes) -> bool:
+        return self.rights is None or self.rights.sees_lock(name)
+
+    def sees_rule(self, key: bytes, *, is_prefix: bool) -> bool:
+        """Return whether an invariant or a guard covers a key that the caller may use or see."""
+        if self.rights is None:
+            return True
+        _, start, end = (Grant.of_prefix if is_prefix else Grant.of_key)(Verb.SEE, key)
+        return any(
+            (end is None or each.start < end) and (each.end is None or start < each.end)
+            for each in self.rights.grants()
+            if each.verb in (Verb.SEE, Verb.READ, Verb.WRITE)
+        )
+
+    def sees_lease(self, machine: StateMachine, lease_id: int) -> bool:
+        """Return whether the caller owns a lease, or may see all keys."""
+        rights = self.rights
+        is_own = rights is not None and machine.lease_owner(lease_id) == rights.user_id
+        return is_own or not self.hides(Verb.READ)
+
+
+_ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
+    "kvraft.v1.KVService": {"Pipeline": PER_REQUEST},
+    "kvraft.v1.LeaseService": {"KeepAlive": PER_REQUEST},
+    "kvraft.v1.LockService": {"Acquire": PER_REQUEST},
+    "kvraft.v1.WatchService": {"Watch": PER_REQUEST},
+    "kvraft.v1.ClusterService": {
+        "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ANY_USER,
+        "AddMembers RemoveMember ReplaceMember Begin ConfirmMove": OPERATE,
+        "TransferLeadership HoldUpgrade StateHash": OPERATE,
+        "SetLimits SetInvariant GuardPrefix": PER_REQUEST,
+    },
+    "kvraft.v1.AccessService": {"Login WhoAmI": PUBLIC},
+    "etcdserverpb.KV": {"RangeStream": PER_REQUEST},
+    "etcdserverpb.Watch": {"Watch": PER_REQUEST},
+    "etcdserverpb.Lease": {"LeaseKeepAlive": PER_REQUEST},
+    "etcdserverpb.Cluster": {
+        "MemberList": ANY_USER,
+        "MemberAdd MemberRemove MemberUpdate MemberPromote": OPERATE,
+    },
+    "etcdserverpb.Maintenance": {
+        "Status Alarm": ANY_USER,
+        "Defragment Hash HashKV MoveLeader Downgrade": OPERATE,
+    },
+    "etcdserverpb.Auth": {"Authenticate": PUBLIC},
+    "v3lockpb.Lock": {"Lock Unlock": PER_REQUEST},
+    "v3electionpb.Election": {"Campaign Proclaim Leader Observe Resign": PER_REQUEST},
+}
+METHOD_NEEDS: Final = {
+    f"{service}.{name}": need
+    for service, rows in _ROWS.items()
+    for names, need in rows.items()
+    for name in names.split()
+}
+"""The needs by the method's full name."""

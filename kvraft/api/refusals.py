@@ -1,0 +1,85 @@
+"""The one place that all refusals of access control pass: it counts, lists and announces them."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from kvraft.core.access_commands import Grant, Mode
+from kvraft.core.commands import Reason
+
+LISTED: Final = 1_000
+"""Maximum number of distinct refusals that a node lists."""
+LISTED_PER_USER: Final = 100
+"""One user cannot fill the list, and thereby hide the refusals of the others."""
+REASONS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
+
+
+class Refusal(NamedTuple):
+    """A request that this node has received and refused, or would have refused."""
+
+    user: str
+    """Empty if the credential identifies no user."""
+    address: str
+    method: str
+    """The method, such as "KVService/Put", or an HTTP path. Empty if unknown."""
+    reason: Reason
+    message: str
+    """The text for the client. It contains names, but no value and no secret."""
+    missing: Grant | None
+    """The grant that would have helped, if any."""
+    is_dry_run: bool
+    """Whether the request was served nevertheless."""
+
+
+@dataclass(slots=True)
+class ListedRefusal:
+    latest: Refusal
+    count: int = 0
+
+
+class Refusals:
+    """The refusals of one node."""
+
+    def __init__(self, mode: Callable[[], tuple[Mode, int]]) -> None:
+        """`mode` returns the access mode, and how often the node has seen it change."""
+        self._mode, self._listed_in = mode, mode()
+        self.listeners: list[Callable[[Refusal], None]] = []
+        """Functions that are called with each refusal, such as the audit log's."""
+        self.totals = Counter({(reason, dry): 0 for reason in REASONS for dry in (False, True)})
+        """The number of refusals since the node started, by reason and `is_dry_run`."""
+        self._listed: dict[tuple[str, str], ListedRefusal] = {}
+        self._per_user: Counter[str] = Counter()
+        self._dropped = 0
+
+    def add(self, refusal: Refusal) -> None:
+        # The use of another user's session is refused as SESSION_EXPIRED.
+        reason = refusal.reason if refusal.reason in REASONS else Reason.PERMISSION_DENIED
+        self.totals[reason, refusal.is_dry_run] += 1
+        self._list(refusal)
+        for listener in self.listeners:
+            listener(refusal)
+
+    def listed(self) -> tuple[list[ListedRefusal], int]:
+        """Return the distinct refusals since the mode last changed, the most frequent first, and
+        the number of refusals for which the list had no room.
+        """
+        self._follow_mode()
+        return sorted(self._listed.values(), key=lambda each: -each.count), self._dropped
+
+    def _list(self, refusal: Refusal) -> None:
+        self._follow_mode()
+        # Only its host tells one client without a user from another.
+        client = refusal.user or f"\0{refusal.address.rpartition(':')[0]}"
+        row = self._listed.get((client, refusal.message))
+        if row is None:
+            if len(self._listed) >= LISTED or self._per_user[client] >= LISTED_PER_USER:
+                self._dropped += 1
+                return
+            self._per_user[client] += 1
+            row = self._listed[client, refusal.message] = ListedRefusal(refusal)
+        row.latest, row.count = refusal, row.count + 1
+
+    def _follow_mode(self) -> None:
+        if (mode := self._mode()) != self._listed_in:
+            self._listed_in, self._listed, self._per_user, self._dropped = mode, {}, Counter(), 0
