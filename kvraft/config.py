@@ -9,7 +9,7 @@ import os
 import re
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import combinations
 from pathlib import Path
@@ -65,6 +65,7 @@ NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
 """Detects values that are not file paths: URLs, Windows paths, or text with a trailing comment."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
 """Detects that a setting holds a file's content, such as a PEM key, instead of the file's path."""
+RECOVERY_TOKEN = re.compile("[!-~]{32,512}")
 Values = Mapping[str, Any]
 """Unvalidated values by setting name."""
 
@@ -305,8 +306,9 @@ SETTINGS = {each.name: each for each in (
     Setting("client_tls_key", FILE, "PEM file with the private key of --client-tls-cert."),
     Setting("client_tls_auth", _one_of(ClientAuth),
             "Whether gRPC and HTTP clients must present a certificate. With optional, the node "
-            "verifies a certificate if the client presents one; with none, it does not ask. Both "
-            "give full access to anyone who reaches the port.", default=ClientAuth.REQUIRED.value),
+            "verifies a certificate if the client presents one; with none, it does not ask. Unless "
+            "access control is on, both give full access to anyone who reaches the port.",
+            default=ClientAuth.REQUIRED.value),
     Setting("client_tls_close_expired", BOOLEAN,
             "Close a gRPC connection when its client certificate expires, or when a CA is removed "
             "from --client-tls-ca. HTTP connections are always closed in these cases.",
@@ -320,6 +322,10 @@ SETTINGS = {each.name: each for each in (
     Setting("peer_tls_optional", SWITCH,
             "Also allow peer connections without TLS, while you switch TLS on or off node by "
             "node."),
+    Setting("recovery_token_file", FILE,
+            "File with a random token of at least 32 characters. Its bearer is an administrator at "
+            "this node, and each use is logged. Use it if all administrators are locked out.",
+            fallback="none"),
     Setting("audit_log", FILE,
             "File to which the node appends a JSON line for each access change, refusal, login and "
             "backup that it handles, or the word stderr. To rotate the file, rename it. Lines that "
@@ -377,6 +383,7 @@ class ServerConfig:
     client_tls_close_expired: bool
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
+    recovery_token: bytes | None = field(repr=False)
     audit_log: Path | None
     state_mib: int
     etcd_progress_ms: int
@@ -765,6 +772,7 @@ def _build(settings: Values) -> ServerConfig:
         client_tls_close_expired=_value(settings, "client_tls_close_expired"),
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
+        recovery_token=_recovery_token(_value(settings, "recovery_token_file")),
         audit_log=_value(settings, "audit_log"),
         state_mib=_value(settings, "state_mib"),
         etcd_progress_ms=_value(settings, "etcd_progress_ms"),
@@ -775,6 +783,26 @@ def _build(settings: Values) -> ServerConfig:
         join=join,
         peer_advertise=own,
     )
+
+
+def _recovery_token(path: Path | None) -> bytes | None:
+    """Read the recovery token. Errors omit the path, which may be the token by mistake."""
+    if path is None:
+        return None
+    try:
+        token = text_of(path).strip()
+    except OSError as error:
+        raise ConfigError(
+            f"--recovery-token-file: cannot read the file: {error.strerror}"
+        ) from None
+    except UnicodeDecodeError:
+        token = ""
+    if not RECOVERY_TOKEN.fullmatch(token):
+        raise ConfigError(
+            "--recovery-token-file: the file must contain one token of 32 to 512 ASCII characters "
+            "without spaces; create one with `openssl rand -hex 32`"
+        )
+    return token.encode()
 
 
 def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:

@@ -366,6 +366,13 @@ class Code(Enum):
         "remove the option once all nodes have certificates",
     )
     """A node runs with `--peer-tls-optional`, and so accepts peers without TLS."""
+    PEER_PORT_OPEN = (
+        "access control is on, but anybody who reaches the peer port of {node} can bypass it, "
+        "because the port accepts connections without a node's certificate",
+        "restart the node with peer TLS from a CA that signs no client certificates, and without "
+        "--peer-tls-optional",
+    )
+    """Access control is on, but a node's peer port beyond loopback needs no node's certificate."""
     TLS_FILES_INVALID = (
         "{detail}; the node keeps using the previous files, but a restart would fail"
     )

@@ -33,6 +33,7 @@ from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
+from kvraft.core.access_commands import Mode
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
@@ -52,6 +53,7 @@ from kvraft.node.file_system import volatile_storage
 from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
+from kvraft.replica.credentials import Credential
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
 from kvraft.storage.disk import OsDisk
@@ -165,18 +167,7 @@ class Server:
         self._served = AddressMonitor((listen, *for_http), self._move)
         self._compose(loop)
         members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
-        limits = service_limits(allowed_bytes(), connections_allowed(listeners))
-        services = Services(
-            self._replica,
-            requests=self._limits,
-            limits=replace(limits, etcd_progress_ms=config.etcd_progress_ms),
-            host_status=HostStatus(
-                lambda: self._replica.admission.free_disk_bytes,
-                self._certificates.ends,
-                Audit(self._audit),
-            ),
-            etcd=partial(EtcdServices, members=members.directory),
-        )
+        services = self._build_services(listeners, members)
         http = self._build_http(services) if for_http else None
         service = self._build_grpc(services, str(listen), http)
         self._engine.start()
@@ -191,6 +182,7 @@ class Server:
         if volatile := volatile_storage(config.data_dir):
             self._warn(volatile)
         self._driver.start()
+        self._note_open_clients()
         await service.start()
         if http is not None:
             await self._start_http(http)
@@ -214,10 +206,28 @@ class Server:
             return ALONE
         await self._transport.start(self._engine)
         host, address = config.peer_listen.host, self._transport.address
+        is_guarded = self._peer_tls and not (config.peer_tls_optional or self._shares_ca())
+        self._replica.is_peer_port_open = not is_guarded and is_exposed(config.peer_listen)
         if is_loopback_by_name(host, address.host):
             self._warn(Code.PEER_PORT_LOOPBACK.of(host=host, address=address.host))
         is_alone = config.is_single and not self._engine.status().peers
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
+
+    def _shares_ca(self) -> bool:
+        peer, client = self._peer_tls, self._client_tls
+        return peer is not None and client is not None and peer.shares_authority(client)
+
+    def _note_open_clients(self) -> None:
+        """Log once if anybody on the network may use the store. Containers always listen there."""
+        config = self._config
+        if config.client_tls is not None or self._replica.machine.access.mode is Mode.ON:
+            return
+        if exposed := [str(at) for at in (config.listen, config.http_listen) if is_exposed(at)]:
+            logger.warning(
+                "anybody who reaches %s can read and change everything, because the node has no "
+                "client TLS and access control is not on; see `kvraft access --help`",
+                " or ".join(exposed),
+            )
 
     def _handle_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         """Install the graceful shutdown handlers. Before this call, a signal exits at once."""
@@ -248,6 +258,22 @@ class Server:
         else:
             why = "; ".join(map(str, unreached)) or "no leader is known"
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
+
+    def _build_services(self, listeners: int, members: MemberUrls) -> Services:
+        config, token = self._config, self._config.recovery_token
+        limits = service_limits(allowed_bytes(), connections_allowed(listeners))
+        return Services(
+            self._replica,
+            requests=self._limits,
+            limits=replace(limits, etcd_progress_ms=config.etcd_progress_ms),
+            host_status=HostStatus(
+                lambda: self._replica.admission.free_disk_bytes,
+                self._certificates.ends,
+                Audit(self._audit),
+            ),
+            etcd=partial(EtcdServices, members=members.directory),
+            recovery=None if token is None else Credential.of_token(token),
+        )
 
     def _build_http(self, services: Services) -> "HttpServer":
         from kvraft.frontends.http.server import HttpServer  # noqa: PLC0415 - not all nodes need it
@@ -357,7 +383,7 @@ class Server:
     def _build_transport(self) -> PeerTransport:
         config = self._config
         tls = self._peer_tls
-        if tls and self._client_tls and tls.shares_authority(self._client_tls):
+        if self._shares_ca():
             self._warn(Code.SHARED_CA.of())
         if tls and (fault := tls.fault):
             logger.warning("peers will reject this node's TLS certificate: %s", fault)
@@ -476,6 +502,17 @@ def serves_only_here(config: ServerConfig) -> bool:
         return False
     found = socket.getaddrinfo(*config.listen, type=socket.SOCK_STREAM)
     return all(_is_loopback(str(where[0])) for *_, where in found)
+
+
+def is_exposed(address: Address | None) -> bool:
+    """Return whether other hosts may be able to reach a listener."""
+    if address is None:
+        return False
+    try:
+        found = socket.getaddrinfo(*without_ipv6(address), type=socket.SOCK_STREAM)
+    except OSError:
+        return True
+    return not all(_is_loopback(str(where[0])) for *_, where in found)
 
 
 def _is_loopback(host: str) -> bool:

@@ -121,6 +121,13 @@ class Node(Protocol):
         """Return whether this node has had no working leader for longer than a failover takes."""
         ...
 
+    def access_obstacles(self) -> list[Denied]:
+        """Return why the members' peer ports prevent switching access control on.
+
+        The leader enforces this itself when it receives `SetAccess`.
+        """
+        ...
+
     def endpoints(self) -> Mapping[str, str]:
         """Return the client address of each known node, including this node."""
         ...

@@ -14,7 +14,7 @@ from kvraft.consensus.interface import (
     Role,
     SnapshotSource,
 )
-from kvraft.core.access_commands import Mode
+from kvraft.core.access_commands import Mode, SetAccess
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
@@ -28,6 +28,7 @@ from kvraft.core.commands import (
     NameCluster,
     Outcome,
     Reason,
+    Request,
     Upgrade,
     decode_entry,
     members_in,
@@ -46,7 +47,7 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import validate
 from kvraft.core.versions import ACCESS_SINCE, FIRST_VERSION, LARGE_VALUES_SINCE, NEWEST_VERSION
-from kvraft.problems import Problem
+from kvraft.problems import Code, Problem
 from kvraft.replica.batcher import (
     AppliedBatch,
     Batcher,
@@ -82,6 +83,7 @@ from kvraft.replica.outcomes import (
     bucket_of,
     expire,
 )
+from kvraft.replica.peer_ports import obstacles, switch_refusal
 from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.retries import Retries
@@ -234,6 +236,8 @@ class Replica:
         self.name = name
         self.now = environment.now
         self.mode_changes, self._mode = 0, Mode.OFF
+        self.is_peer_port_open = False
+        """Whether other hosts can connect to the peer port without a node's certificate."""
         self.version = version
         self._named = cluster_name
         self.machine = StateMachine()
@@ -448,6 +452,16 @@ class Replica:
     def upgrades_soon(self) -> bool:
         return not waits_for(self.consensus, self.machine, NEWEST_VERSION)
 
+    def access_obstacles(self) -> list[Denied]:
+        members = {self.name, *(peer.name for peer in self.consensus.status().peers)}
+        reported = {**self.reports.open_peer_ports(), self.name: self.is_peer_port_open}
+        return obstacles(members, reported)
+
+    def access_problem(self) -> Problem | None:
+        """Return a warning if this node's peer port bypasses access control."""
+        is_bypassed = self.is_peer_port_open and self.machine.access.mode is Mode.ON
+        return Code.PEER_PORT_OPEN.of(node=self.name) if is_bypassed else None
+
     def endpoints(self) -> Mapping[str, str]:
         return {name: hello.endpoint for name, hello in self.consensus.known_peers().items()}
 
@@ -488,7 +502,8 @@ class Replica:
         learners = self._leading.reconfiguration.problems(listed) if self._leading else ()
         of_leader = (*self._throttle.problems(), *learners)
         of_host = (*self._host_problems(), *growth_warnings(status))
-        found = (*status.problems, *of_leader, *short, *of_host)
+        bypass = filter(None, (self.access_problem(),))
+        found = (*bypass, *status.problems, *of_leader, *short, *of_host)
         return tuple(not_about(status.learners if self.leader else (), found))
 
     # -- called by the driver
@@ -503,6 +518,7 @@ class Replica:
             self.problems(),
             self.admission.free_disk_bytes,
             tuple(self._waits().items()) if self._leading else (),
+            self.is_peer_port_open,
         )
         self.reports.tell(report, self.now())
         self._update_limits()
@@ -765,6 +781,9 @@ class Replica:
                 done(Answer(denial.refused, machine.revision, machine.index, denial))
             return
         denied = self.admission.check(command, machine)
+        mutation = bare.mutation if bare.__class__ is Request else bare
+        if mutation.__class__ is SetAccess:
+            denied = switch_refusal(mutation, machine.access.mode, self.access_obstacles())
         if denied is not None:
             done(denied)
             return

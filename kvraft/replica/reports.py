@@ -78,6 +78,10 @@ class Reports:
             if peer != self._name
         }
 
+    def open_peer_ports(self) -> Mapping[str, bool]:
+        """Return whether each member's peer port is open, for the members that have reported."""
+        return {name: report.is_peer_port_open for name, (_, report) in self._newest.items()}
+
     def memory_limits(self) -> Mapping[str, int]:
         """Return the memory limit of each member, if known.
 

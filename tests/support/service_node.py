@@ -199,6 +199,9 @@ class ScriptedNode:
     def upgrades_soon(self) -> bool:
         return False
 
+    def access_obstacles(self) -> list[Denied]:
+        return []
+
     def endpoints(self) -> Mapping[str, str]:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.api.services import Services
 from kvraft.api.traffic import OK
 from kvraft.consensus.interface import PeerStatus, Role
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
@@ -65,6 +66,7 @@ class NodeSample:
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
+        self.gatekeeper = services.gatekeeper
         self.host, self.buffers = services.host_status, services.buffers
         self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
 
@@ -106,6 +108,15 @@ class NodeSample:
 
     def request_seconds(self) -> Values:
         return {(each.name,): buckets(each.seconds) for each in self.traffic.methods}
+
+    def access_modes(self) -> Values:
+        return {(mode.name.lower(),): int(mode is self.gatekeeper.mode) for mode in Mode}
+
+    def refusals(self) -> Values:
+        return {
+            (reason.value, "dry_run" if is_dry_run else "on"): count
+            for (reason, is_dry_run), count in self.gatekeeper.refusals.totals.items()
+        }
 
     def certificates(self) -> Values:
         ends = self.host.certificate_ends()
@@ -287,6 +298,21 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             NodeSample.requests,
             ("method", "reason"),
             alerts=True,
+        ),
+        Metric(
+            "access_mode",
+            GAUGE,
+            "1 for the access `mode` in this node's state, and 0 for the others: off, dry_run, on.",
+            NodeSample.access_modes,
+            ("mode",),
+        ),
+        Metric(
+            "access_refusals_total",
+            COUNTER,
+            "Requests and streams that access control refused, by `reason` and `mode`. In the mode "
+            "dry_run, they were served nevertheless.",
+            NodeSample.refusals,
+            ("reason", "mode"),
         ),
         Metric(
             "request_seconds",
