@@ -1,6 +1,7 @@
 """Clusters of kvraft and of etcd behind one interface, and a thread that kills their leaders."""
 
 import re
+import secrets
 import subprocess
 import sys
 import threading
@@ -12,6 +13,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import NamedTuple, Self
 
+import trustme
 from compat.tools import environment
 from waiting import until
 
@@ -29,11 +31,15 @@ def addresses(count: int) -> list[str]:
 class Cluster:
     """Node processes that run within a `with` block. A node is an index into `endpoints`.
 
-    Each endpoint serves both gRPC and the JSON gateway.
+    Each endpoint serves both gRPC and the JSON gateway. `probes` serve metrics without TLS.
     """
 
-    def __init__(self, folder: Path, endpoints: list[str], commands: list[list[str]]) -> None:
-        self.endpoints = endpoints
+    def __init__(
+        self, folder: Path, endpoints: list[str], probes: list[str], commands: list[list[str]]
+    ) -> None:
+        self.endpoints, self._probes = endpoints, probes
+        self.is_closed = False
+        """Whether clients must authenticate."""
         self._folder, self._commands = folder, commands
         self._processes: dict[int, subprocess.Popen] = {}
 
@@ -91,7 +97,7 @@ class Cluster:
     def _get(self, node: int, path: str) -> str:
         """Return the body of a successful response, or else an empty string."""
         assert self._processes[node].poll() is None, self.log(node)
-        connection = HTTPConnection(self.endpoints[node], timeout=10)
+        connection = HTTPConnection(self._probes[node], timeout=10)
         try:
             connection.request("GET", path)
             response = connection.getresponse()
@@ -106,33 +112,92 @@ def _names(size: int) -> list[str]:
     return [f"n{number + 1}" for number in range(size)]
 
 
-def kvraft_cluster(folder: Path, size: int = 3, options: Sequence[str] = ()) -> Cluster:
-    names, clients, peers = _names(size), addresses(size), addresses(size)
+def kvraft_cluster(
+    folder: Path, size: int = 3, options: Sequence[str] = (), tls: Path | None = None
+) -> Cluster:
+    """`tls` is a folder from `issue_certificates`. With it, clients need a certificate."""
+    names, clients, peers, probes = _names(size), *(addresses(size) for _ in range(3))
     members = ",".join(map("{}={}".format, names, peers))
     common = [*(["--single"] if size == 1 else ["--peers", members]), *options]
+    if tls is not None:
+        common += tls_options(tls, "server", "--client-tls-ca --client-tls-cert --client-tls-key")
     commands = [
         [
             *(sys.executable, "-m", "kvraft", "serve", "--name", name, "--data-dir", name),
-            *("--listen", client, "--peer-listen", peer, "--http-listen", http, *common),
+            *("--listen", client, "--peer-listen", peer, "--http-listen", http),
+            *("--metrics-listen", probe, *common),
         ]
-        for name, client, peer, http in zip(names, clients, peers, addresses(size), strict=True)
+        for name, client, peer, http, probe in zip(
+            names, clients, peers, addresses(size), probes, strict=True
+        )
     ]
-    return Cluster(folder, clients, commands)
+    return Cluster(folder, clients, probes, commands)
 
 
-def etcd_cluster(etcd: Path, folder: Path, size: int = 3, options: Sequence[str] = ()) -> Cluster:
-    names, clients, peers = _names(size), addresses(size), addresses(size)
+def etcd_cluster(
+    etcd: Path, folder: Path, size: int = 3, options: Sequence[str] = (), tls: Path | None = None
+) -> Cluster:
+    names, clients, peers, probes = _names(size), *(addresses(size) for _ in range(3))
+    scheme = "http" if tls is None else "https"
+    if tls is not None:
+        files = tls_options(tls, "server", "--trusted-ca-file --cert-file --key-file")
+        options = [*options, *files, "--client-cert-auth"]
     members = ",".join(map("{}=http://{}".format, names, peers))
     commands = [
         [
             *(str(etcd), f"--name={name}", f"--data-dir={name}", f"--initial-cluster={members}"),
-            *(f"--{each}-client-urls=http://{client}" for each in ("listen", "advertise")),
+            *(f"--{each}-client-urls={scheme}://{client}" for each in ("listen", "advertise")),
             *(f"--{each}-peer-urls=http://{peer}" for each in ("listen", "initial-advertise")),
-            *("--log-level=error", *options),
+            *(f"--listen-metrics-urls=http://{probe}", "--log-level=error", *options),
         ]
-        for name, client, peer in zip(names, clients, peers, strict=True)
+        for name, client, peer, probe in zip(names, clients, peers, probes, strict=True)
     ]
-    return Cluster(folder, clients, commands)
+    return Cluster(folder, clients, probes, commands)
+
+
+def issue_certificates(folder: Path, *users: str) -> Path:
+    """Write a CA, and a certificate for the server and for each user, whose common name it is."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(folder / "ca.pem")
+    for name in ("server", *users):
+        hosts = ["127.0.0.1"] if name == "server" else []
+        issued = authority.issue_cert(*hosts, common_name=name)
+        issued.cert_chain_pems[0].write_to_path(folder / f"{name}.pem")
+        issued.private_key_pem.write_to_path(folder / f"{name}.key")
+    return folder
+
+
+def tls_options(folder: Path, name: str, flags: str) -> list[str]:
+    """Return a program's three `flags`, with the CA and with the certificate and key of `name`."""
+    files = ("ca.pem", f"{name}.pem", f"{name}.key")
+    return [f"{flag}={folder / file}" for flag, file in zip(flags.split(), files, strict=True)]
+
+
+class Access(NamedTuple):
+    """How a test closes its cluster."""
+
+    commands: Sequence[str]
+    """The commands of etcdctl that create the test's user."""
+    tls: Path | None = None
+    """A folder from `issue_certificates`, which includes the user `root`."""
+
+    def close(self, cluster: Cluster, etcdctl: Path) -> None:
+        """Create the users, enable authentication, and check that a stranger is refused."""
+        scheme = "http" if self.tls is None else "https"
+        common = [etcdctl, f"--endpoints={scheme}://{cluster.endpoints[0]}"]
+        common += [f"--{each}-timeout={LIMIT_S}s" for each in ("dial", "command")]
+
+        def run(line: str, user: str = "root") -> subprocess.CompletedProcess[str]:
+            files = tls_options(self.tls, user, "--cacert --cert --key") if self.tls else []
+            command = [*common, *files, *line.split()]
+            return subprocess.run(
+                command, env=environment(), capture_output=True, text=True, check=False
+            )
+
+        for line in (f"user add root:{secrets.token_hex()}", *self.commands, "auth enable"):
+            assert (done := run(line)).returncode == 0, done.stderr
+        assert re.search("user name is empty|permission denied", run("get a", "server").stderr)
+        cluster.is_closed = True
 
 
 class Kill(NamedTuple):

@@ -41,11 +41,12 @@ def new_cluster(request, tmp_path_factory):
     With KVRAFT_TEST_STORE=etcd, etcd replaces kvraft. That setting checks the tests themselves.
     """
 
-    def describe(store, size=3, options=()):
+    def describe(store, size=3, options=(), tls=None):
         folder = tmp_path_factory.mktemp(store)
         if "etcd" in (store, os.environ.get("KVRAFT_TEST_STORE")):
-            return clusters.etcd_cluster(request.getfixturevalue("etcd"), folder, size, options)
-        return clusters.kvraft_cluster(folder, size, options)
+            etcd = request.getfixturevalue("etcd")
+            return clusters.etcd_cluster(etcd, folder, size, options, tls)
+        return clusters.kvraft_cluster(folder, size, options, tls)
 
     return describe
 
@@ -57,13 +58,16 @@ def start_cluster(new_cluster):
         yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
 
 
-@pytest.fixture(params=["steady", "leader-killed"])
-def store(request, start_cluster):
-    """A kvraft cluster. In the second case, its leader is killed every 10 seconds."""
-    cluster = start_cluster("kvraft")
-    if request.param == "steady":
-        yield cluster
+@pytest.fixture(params=["open-and-steady", "closed-and-leader-killed"])
+def store(request, start_cluster, access):
+    """A kvraft cluster. In the second case, the test's fixture `access` closes the cluster, and the
+    leader is killed every 10 seconds.
+    """
+    if request.param == "open-and-steady":
+        yield start_cluster("kvraft")
         return
+    cluster = start_cluster("kvraft", tls=access.tls)
+    access.close(cluster, request.getfixturevalue("etcdctl"))
     with clusters.leaders_killed(cluster, every_s=10) as kills:
         yield cluster
     print(f"leaders killed: {len(kills)}")

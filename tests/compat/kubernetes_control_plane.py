@@ -20,8 +20,8 @@ LOST_CONNECTION = re.compile(r"error reading from server|connection (reset|refus
 
 
 class ControlPlane:
-    def __init__(self, programs: Path, folder: Path, endpoints: list[str]) -> None:
-        self._programs, self._folder, self._endpoints = programs, folder, endpoints
+    def __init__(self, programs: Path, folder: Path, store_flags: list[str]) -> None:
+        self._programs, self._folder, self._store_flags = programs, folder, store_flags
         (self._address,), self._token = addresses(1), secrets.token_hex()
         self._processes: dict[str, subprocess.Popen] = {}
         self.repeated_calls = 0
@@ -47,7 +47,7 @@ class ControlPlane:
         host, port = self._address.split(":")
         self._start(
             "kube-apiserver",
-            "--etcd-servers=" + ",".join(f"http://{each}" for each in self._endpoints),
+            *self._store_flags,
             *(f"--bind-address={host}", f"--advertise-address={host}", f"--secure-port={port}"),
             *("--tls-cert-file=server.pem", "--tls-private-key-file=server.key"),
             *(f"--service-account-{each}-file=server.key" for each in ("key", "signing-key")),

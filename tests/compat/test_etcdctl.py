@@ -102,6 +102,154 @@ SCRIPT = (
     Command("move-leader --endpoints {all} {follower}"),
     Command("get '' --prefix -w json"),
 )
+ROOT, ANN, BOB = "--user root:top-secret", "--user ann:first", "--user bob:third"
+AUTH_SCRIPT = (
+    Command("auth status"),
+    Command("auth disable"),
+    Command("auth enable", status=1),
+    Command("user list"),
+    Command("role list"),
+    Command("user add root:top-secret"),
+    Command("user add root:again", status=1),
+    Command("user add ann --interactive=false", stdin="first\n"),
+    Command("user add bob --new-user-password third -w json"),
+    Command("user add machine --no-password"),
+    Command("user add '' --no-password", status=1),
+    Command("user get nobody", status=1),
+    Command("user delete nobody", status=1),
+    Command("user delete ''", status=1),
+    Command("user passwd nobody --interactive=false", stdin="x\n", status=1),
+    Command("role add shop"),
+    Command("role add shop", status=1),
+    Command("role add ''", status=1),
+    Command("role add spare -w json"),
+    Command("role get shop"),
+    Command("role get none", status=1),
+    Command("role get root", status=1),
+    Command("role delete none", status=1),
+    Command("role grant-permission none read a", status=1),
+    Command("role grant-permission shop read b a", status=1),
+    Command("role grant-permission shop read ''"),
+    Command("role grant-permission shop --prefix readwrite seat/"),
+    Command("role grant-permission shop read price/a price/m"),
+    Command("role grant-permission shop readwrite price/m price/z"),
+    Command("role grant-permission shop read price/m price/z"),
+    Command("role grant-permission shop write inbox"),
+    Command("role grant-permission spare --from-key read x"),
+    Command("role grant-permission spare --prefix write ''"),
+    Command("role get shop"),
+    Command("role get shop -w json"),
+    Command("role get spare"),
+    Command("role get spare -w fields"),
+    Command("role revoke-permission spare x", status=1),
+    Command("role revoke-permission spare b a", status=1),
+    Command("role revoke-permission none x", status=1),
+    Command("role revoke-permission spare --prefix ''"),
+    Command("role revoke-permission spare --from-key x"),
+    Command("user grant-role ann shop"),
+    Command("user grant-role ann shop"),
+    Command("user grant-role ann spare"),
+    Command("user grant-role ann none", status=1),
+    Command("user grant-role nobody shop", status=1),
+    Command("user revoke-role bob shop", status=1),
+    Command("user get ann"),
+    Command("user get ann --detail"),
+    Command("role delete spare"),
+    Command("user get ann -w json"),
+    Command("auth enable"),
+    Command("auth status"),
+    Command("user list", status=1),
+    Command("auth enable", status=1),
+    Command("auth disable", status=1),
+    Command("get seat/1", status=1),
+    Command("put seat/1 free", status=1),
+    Command("lease grant 900", status=1),
+    Command("member list", status=1),
+    Command("watch seat/1", status=5),
+    Command("endpoint health", status=1),
+    Command("get seat/1 --user ann:wrong", status=2),
+    Command("get seat/1 --user nobody:first", status=2),
+    Command("get seat/1 --auth-jwt-token wrong", status=1),
+    Command(f"{ROOT} auth enable"),
+    Command(f"{ROOT} user list"),
+    Command(f"{ROOT} role list"),
+    Command(f"{ROOT} role get root"),
+    Command(f"{ROOT} user get root --detail"),
+    Command(f"{ROOT} user delete root", status=1),
+    Command(f"{ROOT} user revoke-role root root", status=1),
+    Command(f"{ROOT} role delete root", status=1),
+    Command(f"{ROOT} put secret value"),
+    Command(f"{ANN} put seat/1 free"),
+    Command(f"{ANN} put seat/2 free --prev-kv"),
+    Command(f"{ANN} get seat/ --prefix"),
+    Command(f"{ANN} get seat/ --prefix --stream"),
+    Command(f"{ANN} get price/b price/y"),
+    Command(f"{ANN} get price/ --prefix", status=1),
+    Command(f"{ANN} get seat/ --from-key --count-only -w fields", status=1),
+    Command(f"{ANN} get secret --consistency s", status=1),
+    Command(f"{ANN} get secret --rev 2", status=1),
+    Command(f"{ANN} get secret --stream", status=1),
+    Command(f"{ANN} put price/n 1", status=1),
+    Command(f"{ANN} put inbox letter"),
+    Command(f"{ANN} put inbox letter --prev-kv", status=1),
+    Command(f"{ANN} del inbox --prev-kv", status=1),
+    Command(f"{ANN} del inbox"),
+    Command(f"{ANN} del seat/ --from-key", status=1),
+    Command(f"{ANN} txn", stdin='value("seat/1") = "free"\n\nget seat/2\n\n\n'),
+    Command(f"{ANN} txn", stdin='value("secret") = "value"\n\n\n\n', status=1),
+    Command(f"{ANN} txn", stdin="\nget seat/1\n\nget secret\n\n", status=1),
+    Command(f"{ANN} txn", stdin="\nput seat/1 taken\n\nput secret x\n\n", status=1),
+    Command(f"{ANN} watch seat/ --prefix --rev 1", stop_after=6),
+    Command(f"{ANN} watch seat/ seat1", status=5),
+    Command(f"{ANN} lease grant 900"),
+    Command(f"{BOB} lease keep-alive {{lease}} --once"),
+    Command(f"{ANN} put seat/3 held --lease {{lease}}"),
+    Command(f"{ANN} lease timetolive {{lease}} --keys"),
+    Command(f"{ANN} lease list"),
+    Command(f"{BOB} lease list", status=2),
+    Command(f"{BOB} lease timetolive {{lease}}"),
+    Command(f"{BOB} lease timetolive {{lease}} --keys", status=2),
+    Command(f"{BOB} lease keep-alive {{lease}} --once", status=2),
+    Command(f"{BOB} lease revoke {{lease}}", status=1),
+    Command(f"{ANN} lease revoke {{lease}}"),
+    Command(f"{ANN} lock seat/door -- true"),
+    Command(f"{ANN} lock door -- true", status=1),
+    Command(f"{ANN} elect seat/chair ann", stop_after=2),
+    Command(f"{ANN} elect chair ann", status=1),
+    Command(f"{ANN} user get ann --detail"),
+    Command(f"{ANN} user get bob", status=1),
+    Command(f"{ANN} user get nobody", status=1),
+    Command(f"{BOB} role get shop", status=1),
+    Command(f"{ANN} role list", status=1),
+    Command(f"{ANN} user add eve:secret", status=1),
+    Command(f"{ANN} user grant-role ann root", status=1),
+    Command(f"{ANN} user passwd ann --interactive=false", stdin="x\n", status=1),
+    Command(f"{ANN} auth disable", status=1),
+    Command(f"{ANN} member list"),
+    Command(f"{ANN} member remove 1234", status=1),
+    Command(f"{ANN} endpoint status --endpoints {{leader}}"),
+    Command(f"{ANN} endpoint health"),
+    Command(f"{ANN} endpoint hashkv", status=1),
+    Command(f"{ANN} alarm list"),
+    Command(f"{ANN} compaction 2", status=1),
+    Command(f"{ANN} defrag", status=1),
+    Command(f"{ANN} snapshot save backup", status=5),
+    Command(f"{ANN} move-leader --endpoints {{all}} {{follower}}", status=1),
+    Command(f"{ROOT} compaction 2"),
+    Command(f"{ROOT} snapshot save backup"),
+    Command(f"{ROOT} user passwd ann --interactive=false", stdin="second\n"),
+    Command(f"{ANN} get seat/1", status=2),
+    Command("--user ann --password second get seat/1"),
+    Command(f"{ROOT} user revoke-role ann shop"),
+    Command("--user ann:second get seat/1", status=1),
+    Command(f"{ROOT} user delete bob"),
+    Command(f"{BOB} member list", status=2),
+    Command(f"{ROOT} auth disable"),
+    Command(f"{ANN} get secret"),
+    Command("role delete root"),
+    Command("user delete root"),
+)
+SCRIPTS = {"open": SCRIPT, "auth": AUTH_SCRIPT}
 VARYING_FIELDS = (
     "cluster_id|member_id|raft_term|ClusterID|MemberID|RaftTerm|ID|id|lease|leader|ttl|took|hash"
     "|dbSize|dbSizeInUse|dbSizeQuota|raftIndex|raftTerm|raftAppliedIndex"
@@ -112,7 +260,7 @@ MASKS = (
     (rf'("(?:{VARYING_FIELDS})" ?: ?)(?:[1-9]\d*|"[\d.]+.?s")', r"\1N"),
     (r"\b[0-9a-f]{12,16}\b", "ID"),
     (r"\b3\.\d+\.\d+\b", "VERSION"),
-    (r"\b[\d.]+(?:ms|µs|s)$|(?<=remaining\()\d+s", "TIME"),
+    (r"\b[\d.]+(?:ms|µs|s)(?:$|(?=\. \())|(?<=remaining\()\d+s", "TIME"),
     (r"\b[\d.]+ [kMG]?B\b|\b\d+%", "SIZE"),
     (r"(ADDRESS, )\d+(?=, \d+$)", r"\1HASH"),
     (r"(?<=true, false, )\d+, \d+, \d+", "TERM, INDEX, INDEX"),
@@ -127,7 +275,7 @@ def masked(command, output):
     for pattern, replacement in MASKS:
         output = re.sub(pattern, replacement, output, flags=re.MULTILINE)
     lines = output.splitlines()
-    return sorted(lines) if command.line == "member list" else lines
+    return sorted(lines) if command.line.endswith("member list") else lines
 
 
 def execute(arguments, command, folder):
@@ -141,7 +289,7 @@ def execute(arguments, command, folder):
     return process.returncode, (first + rest).decode(), errors.decode()
 
 
-def transcript(etcdctl, cluster, folder):
+def transcript(etcdctl, cluster, folder, script):
     """Run the script at a follower, and return the status and both outputs of each command."""
     leader = cluster.leader()
     follower = cluster.endpoints[leader - 1]
@@ -155,14 +303,14 @@ def transcript(etcdctl, cluster, folder):
             "--foreground",
             str(LIMIT_S),
             etcdctl,
-            f"--command-timeout={LIMIT_S}s",
+            *(f"--{each}-timeout={LIMIT_S}s" for each in ("command", "dial")),
         ]
         return execute([*limited, *arguments], command, folder)
 
     names = {"all": ",".join(cluster.endpoints), "leader": cluster.endpoints[leader]}
     names["follower"] = run(Command("endpoint status"))[1].split(", ")[1]
     results = []
-    for command in SCRIPT:
+    for command in script:
         status, output, errors = run(command)
         if granted := re.match(r"lease (\w+) granted", output):
             names["lease"] = granted[1]
@@ -171,17 +319,27 @@ def transcript(etcdctl, cluster, folder):
 
 
 @pytest.fixture(scope="module")
-def transcripts(etcdctl, new_cluster, tmp_path_factory):
-    found = []
+def transcripts(request, etcdctl, new_cluster, tmp_path_factory):
+    """The results of the script with the parameter's name, on etcd and on kvraft."""
+    script, found = SCRIPTS[request.param], []
     for store in ("etcd", "kvraft"):
         with new_cluster(store) as cluster:
-            found.append(transcript(etcdctl, cluster, tmp_path_factory.mktemp("etcdctl")))
-    return found
+            found.append(transcript(etcdctl, cluster, tmp_path_factory.mktemp("etcdctl"), script))
+    return script, *found
 
 
-@pytest.mark.parametrize("step", range(len(SCRIPT)), ids=[each.line for each in SCRIPT])
+@pytest.mark.parametrize(
+    ("transcripts", "step"),
+    [
+        pytest.param(name, step, id=f"{name}: {command.line}")
+        for name, script in SCRIPTS.items()
+        for step, command in enumerate(script)
+    ],
+    indirect=["transcripts"],
+    scope="module",
+)
 def test_the_output_and_the_exit_status_are_those_for_etcd(transcripts, step):
-    expected, actual = (each[step] for each in transcripts)
+    command, expected, actual = (each[step] for each in transcripts)
 
-    assert expected[0] == SCRIPT[step].status or SCRIPT[step].stop_after, expected
+    assert expected[0] == command.status or command.stop_after, expected
     assert actual == expected

@@ -3,6 +3,7 @@
 The cluster has no nodes, so its pods stay pending.
 """
 
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -10,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 from compat import tools
-from compat.clusters import LIMIT_S
+from compat.clusters import LIMIT_S, Access, issue_certificates, tls_options
 from compat.kubernetes_control_plane import ControlPlane
 from waiting import until
 
@@ -20,7 +21,8 @@ DEPLOYMENTS = "/apis/apps/v1/namespaces/shop/deployments"
 ORDERS = "/apis/shop.test/v1/namespaces/shop/orders"
 REPLICAS = 100
 STORE_FAILURE = re.compile(
-    r".*(?:compact failed|PrevKv=nil|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
+    r".*(?:compact failed|PrevKv=nil|etcdserver: (?:permission denied|user name is empty)"
+    r"|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
 )
 
 
@@ -133,8 +135,28 @@ def programs():
 
 
 @pytest.fixture
-def plane(programs, store, tmp_path):
-    with closing(ControlPlane(programs, tmp_path, store.endpoints)) as started:
+def access(tmp_path_factory):
+    """The API server's certificate names a user with only the rights that Kubernetes needs."""
+    compacts = "root" if os.environ.get("KVRAFT_TEST_STORE") == "etcd" else "operator"
+    commands = [
+        "user add kube-apiserver --no-password",
+        "role add registry",
+        "role grant-permission registry --prefix readwrite /registry/",
+        "role grant-permission registry readwrite compact_rev_key",
+        *(f"user grant-role kube-apiserver {role}" for role in ("registry", compacts)),
+    ]
+    folder = tmp_path_factory.mktemp("certificates")
+    return Access(commands, issue_certificates(folder, "root", "kube-apiserver"))
+
+
+@pytest.fixture
+def plane(programs, store, access, tmp_path):
+    scheme, flags = "http", []
+    if store.is_closed:
+        names = "--etcd-cafile --etcd-certfile --etcd-keyfile"
+        scheme, flags = "https", tls_options(access.tls, "kube-apiserver", names)
+    flags.append("--etcd-servers=" + ",".join(f"{scheme}://{each}" for each in store.endpoints))
+    with closing(ControlPlane(programs, tmp_path, flags)) as started:
         yield started
 
 

@@ -15,18 +15,19 @@ from pathlib import Path
 import postgres_programs
 import pytest
 from compat import tools
-from compat.clusters import LIMIT_S, addresses, in_background
+from compat.clusters import LIMIT_S, Access, addresses, in_background
 from waiting import until
 
 TTL_S = 20
 """The shortest leader lease that Patroni accepts."""
+LOGIN = {"username": "patroni", "password": secrets.token_hex()}
 STORE_FAILURE = re.compile(r".*(?:demoting self because DCS|Error communicating with DCS).*")
 
 
 class Member:
     """A Patroni process and its PostgreSQL server."""
 
-    def __init__(self, name, folder, programs, endpoints):
+    def __init__(self, name, folder, programs, store):
         self.name, self._folder, self._programs = name, folder, programs
         self._address, api = addresses(2)
         self._password = folder.joinpath("password").read_text()
@@ -34,7 +35,7 @@ class Member:
         settings = {
             "scope": "shop",
             "name": name,
-            "etcd3": {"hosts": endpoints},
+            "etcd3": {"hosts": store.endpoints, **(LOGIN if store.is_closed else {})},
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {
@@ -109,13 +110,25 @@ def programs():
 
 
 @pytest.fixture
+def access():
+    return Access(
+        [
+            "user add {username}:{password}".format_map(LOGIN),
+            "role add shop",
+            "role grant-permission shop --prefix readwrite /service/shop/",
+            "user grant-role patroni shop",
+        ]
+    )
+
+
+@pytest.fixture
 def members(programs, store):
     """Two members that start at once. The test fails if both are ever primaries."""
     with ExitStack() as stack:
         # PostgreSQL's user may be unable to enter pytest's directory.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvraft-patroni-")))
         folder.joinpath("password").write_text(secrets.token_hex())
-        one, two = (Member(name, folder, programs, store.endpoints) for name in ("one", "two"))
+        one, two = (Member(name, folder, programs, store) for name in ("one", "two"))
         for member in (one, two):
             member.start()
             stack.callback(lambda member=member: print(*member.log().splitlines()[-3:], sep="\n"))
