@@ -383,6 +383,12 @@ class Code(Enum):
     """A TLS certificate that the node uses will expire soon."""
     CERTIFICATE_EXPIRED = "{certificate} expired on {date}", "renew it"
     """A TLS certificate that the node uses has expired."""
+    PASSWORD_WITHOUT_TLS = (
+        "the client {address} has sent a password without TLS, so that others on the network can "
+        "read passwords and tokens",
+        "set --client-tls-cert and --client-tls-key, and then change the passwords",
+    )
+    """A node without TLS for clients has received a password from another machine."""
     AUDIT_LOG_INCOMPLETE = (
         "the audit log {path} is missing lines or receives them late ({lines} dropped): {detail}",
         "check the file and its disk, and the sources of the refusals in the audit log",

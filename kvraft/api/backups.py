@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
+from kvraft.api.audit import OK, Event, outcome_of
 from kvraft.api.calls import Calls, Send, future_of, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
@@ -28,11 +29,19 @@ class Backups:
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
         """Take a snapshot now and stream its file; raise CallError on failure."""
+        keeper = self._calls.gateway.gatekeeper
+        user, outcome = keeper.user(context), OK
         self._open += 1
         try:
             await self._stream(request, context, send)
+        except BaseException as error:
+            outcome = outcome_of(error)
+            raise
         finally:
             self._open -= 1
+            keeper.audit.record(
+                Event.BACKUP, outcome, user=user, address=context.caller, method=context.method
+            )
 
     async def _stream(
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]

@@ -10,11 +10,12 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
+from kvraft.api.audit import Audit
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
 from kvraft.api.needs import ANY_USER, PUBLIC
 from kvraft.api.refusals import Refusal, Refusals
-from kvraft.core.access_commands import Caller, Grant, Mode
+from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
 from kvraft.core.commands import As, Command, Outcome, Reason
 from kvraft.core.results import Refused
 from kvraft.core.rights import NO_CREDENTIAL, Denial, Rights
@@ -45,10 +46,14 @@ class Attempts(Protocol):
 class Gatekeeper:
     """Judges the credentials and rights of one node's clients."""
 
-    def __init__(self, node: Node, recovery: Credential | None = None) -> None:
+    def __init__(
+        self, node: Node, recovery: Credential | None = None, audit: Audit | None = None
+    ) -> None:
         """`recovery` is the token that makes its bearer an administrator at this node."""
         self.node, self.recovery = node, recovery
         self.refusals = Refusals(lambda: (node.machine.access.mode, node.mode_changes))
+        self.audit = audit or Audit()
+        self.refusals.listeners.append(self.audit.on_refusal)
         self._reported: tuple[float, Need | None] = (-inf, None)
         self._recovery_logged_at, self._recovery_uses = -inf, 0
 
@@ -59,6 +64,10 @@ class Gatekeeper:
     def caller(self, context: RequestContext) -> Caller | None:
         """Return the request's user in this node's present state; None unless it is valid."""
         return context.credential.caller(self.node.machine.access) if self.rights(context) else None
+
+    def user(self, context: RequestContext) -> str:
+        """Return the name of the request's user, or an empty string without a valid credential."""
+        return (self.caller(context) or ANONYMOUS).user
 
     def rights(self, context: RequestContext) -> Rights | None:
         """Return the caller's rights in this node's present state, regardless of the mode."""

@@ -13,13 +13,14 @@ from functools import partial
 from math import ceil, inf
 from typing import Final, Protocol, TypeVar
 
+from kvraft.api.audit import AUDITED
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
 from kvraft.api.gatekeeper import Attempts, Gatekeeper, Submission
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Acquire, Command, Outcome, Reason
+from kvraft.core.commands import Acquire, Command, Outcome, Reason, Request
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
@@ -86,6 +87,12 @@ class Gateway:
         If a handle is returned, the caller cancels it when its client goes away.
         """
         deadline = context.deadline(self._limits)
+        bare = command.mutation if command.__class__ is Request else command
+        if bare.__class__ in AUDITED:  # no handle: a client must not escape the log by leaving
+            keeper = self.gatekeeper
+            done = keeper.audit.recording(context, keeper.user(context), bare, done)
+            Submission(keeper, self._attempts, context, command, deadline, done)
+            return None
         if context.credential.proofs or self._node.machine.access.revision:
             return Submission(self.gatekeeper, self._attempts, context, command, deadline, done)
         return self._attempts.submit(command, deadline, done)

@@ -27,6 +27,7 @@ from kvraft.api.keys import KeyValueService
 from kvraft.api.leases import LeaseService
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.locks import LockService
+from kvraft.api.logins import Logins
 from kvraft.api.long_responses import Turns
 from kvraft.api.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
 from kvraft.api.pipeline import Pipelines
@@ -138,7 +139,8 @@ class Services:
         self._node = node
         self.limits = limits = limits or ServiceLimits()
         self.host_status = host_status or HostStatus()
-        self.gatekeeper = Gatekeeper(node, recovery)
+        self.gatekeeper = Gatekeeper(node, recovery, self.host_status.audit)
+        self.logins = Logins(limits, self.host_status.on_password)
         self.gateway, self.traffic = Gateway(node, limits, self.gatekeeper), Traffic(node)
         self.health = Health(node, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now)

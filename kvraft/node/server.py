@@ -52,6 +52,7 @@ from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
 from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
+from kvraft.node.plain_passwords import PlainPasswords
 from kvraft.problems import Code, Problem
 from kvraft.replica.credentials import Credential
 from kvraft.replica.limits import limits_within, log_tail_bytes
@@ -148,6 +149,7 @@ class Server:
             {"client": self._client_tls, "peer": self._peer_tls}
         )
         self._audit = AuditOutput(config.audit_log, config.name) if config.audit_log else None
+        self._plain_passwords = PlainPasswords(has_tls=config.client_tls is not None)
         self._timing = Timing()
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
@@ -250,6 +252,7 @@ class Server:
         yield from self._settings.problems()
         yield from self._certificates.problems()
         yield from self._served.problems()
+        yield from self._plain_passwords.problems()
         yield from self._audit.problems() if self._audit else ()
         replica, unreached = self._replica, self._transport.failures()
         is_cut_off = replica.cut_off_ms() >= CUT_OFF_MS and not replica.quorum_reachable()
@@ -270,6 +273,7 @@ class Server:
                 lambda: self._replica.admission.free_disk_bytes,
                 self._certificates.ends,
                 Audit(self._audit),
+                self._plain_passwords.on_password,
             ),
             etcd=partial(EtcdServices, members=members.directory),
             recovery=None if token is None else Credential.of_token(token),

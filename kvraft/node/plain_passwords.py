@@ -1,0 +1,31 @@
+"""Warns when a node receives passwords without TLS."""
+
+import logging
+from collections.abc import Iterator
+
+from kvraft.api.passwords import source_of
+from kvraft.problems import Code, Problem
+
+logger = logging.getLogger("kvraft")
+
+
+class PlainPasswords:
+    """Logs the first password without TLS. One from another machine also raises a warning."""
+
+    def __init__(self, *, has_tls: bool) -> None:
+        self._has_tls, self._is_logged = has_tls, False
+        self._problem: Problem | None = None
+
+    def on_password(self, caller: str) -> None:
+        if self._has_tls or self._problem is not None:
+            return
+        problem, source = Code.PASSWORD_WITHOUT_TLS.of(address=caller), source_of(caller)
+        if not (source.startswith("127.") or source == source_of("[::1]:0")):
+            self._problem = problem
+        if self._problem is not None or not self._is_logged:
+            self._is_logged = True
+            logger.warning("%s", problem)
+
+    def problems(self) -> Iterator[Problem]:
+        if self._problem is not None:
+            yield self._problem
