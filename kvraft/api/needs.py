@@ -104,7 +104,7 @@ _ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
         "Status Alarm": ANY_USER,
         "Defragment Hash HashKV MoveLeader Downgrade": OPERATE,
     },
-    "etcdserverpb.Auth": {"Authenticate": PUBLIC},
+    "etcdserverpb.Auth": {"Authenticate AuthStatus": PUBLIC, "UserGet RoleGet": PER_REQUEST},
     "v3lockpb.Lock": {"Lock Unlock": PER_REQUEST},
     "v3electionpb.Election": {"Campaign Proclaim Leader Observe Resign": PER_REQUEST},
 }

@@ -1,63 +1,240 @@
-"""etcd's Auth service. It answers like an etcd without users, roles or authentication."""
+"""etcd's Auth service, on the same users and roles as kvraft's own API.
 
-from typing import Any, Final, NoReturn
+etcd's role `root` confers ADMIN, and enabling authentication switches access control on. A new
+user's name also becomes its certificate name, because etcd identifies users by the common name.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
 
 from kvraft.api.calls import Calls
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import StatusCode
-from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
+from kvraft.api.errors import CallError, StatusCode, Wording, invalid
+from kvraft.api.etcd.errors import (
+    BAD_MANAGEMENT,
+    NO_ROLE,
+    NO_USER,
+    NO_USER_NAME,
+    EtcdError,
+    etcd_wording,
+    unimplemented,
+)
 from kvraft.api.etcd.headers import Headers
-from kvraft.etcd import auth_pb2
+from kvraft.api.etcd.permissions import VERBS, grants_on, permissions_of
+from kvraft.api.etcd.results import result_of
+from kvraft.api.logins import Logins
+from kvraft.api.needs import ADMIN
+from kvraft.core.access import BUILT_IN_ROLES, Access
+from kvraft.core.access_commands import (
+    ROOT,
+    AccessCommand,
+    AddUser,
+    ChangeRole,
+    ChangeUser,
+    DeleteRole,
+    DeleteUser,
+    Mode,
+    Password,
+    SetAccess,
+    SetRole,
+)
+from kvraft.core.commands import Reason
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import AccessResult
+from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.etcd import auth_pb2 as pb
+from kvraft.replica.credentials import Need
 
-NOT_ENABLED: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "authentication is not enabled")
-NO_USER: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "user name not found")
-NO_ROLE: Final = etcd_wording(StatusCode.FAILED_PRECONDITION, "role name not found")
-NO_PERMISSION: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "permission not given")
-FIRST_REVISION: Final = 1
-"""The revision of etcd's users and roles before their first change."""
+_FAILED: Final = StatusCode.FAILED_PRECONDITION
+_INVALID: Final = StatusCode.INVALID_ARGUMENT
+NOT_ENABLED: Final = etcd_wording(_FAILED, "authentication is not enabled")
+LOGIN_FAILED: Final = etcd_wording(_INVALID, "authentication failed, invalid user ID or password")
+NO_ROLE_NAME: Final = etcd_wording(_INVALID, "role name is empty")
+NO_PERMISSION: Final = etcd_wording(_INVALID, "permission not given")
+_OF_ENABLING: Final[Mapping[Reason, Wording]] = {
+    Reason.USER_NOT_FOUND: etcd_wording(_FAILED, "root user does not exist"),
+    Reason.ROLE_NOT_GRANTED: etcd_wording(_FAILED, "root user does not have root role"),
+}
 
 
 class AuthService:
-    def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._gateway, self._headers = calls.gateway, headers
+    """Unless `kvraft.api.needs` says otherwise, a method's caller has ADMIN."""
+
+    def __init__(self, calls: Calls, headers: Headers, logins: Logins) -> None:
+        self._calls, self._gateway = calls, calls.gateway
+        self._headers, self._logins = headers, logins
 
     def _with_header(self, response: Any) -> Any:
         self._headers.fill(response.header, self._gateway.revision)
         return response
 
-    async def AuthStatus(self, _request: object, _context: RequestContext) -> Any:
-        return self._with_header(auth_pb2.AuthStatusResponse(authRevision=FIRST_REVISION))
+    async def _access(self, context: RequestContext, need: Need | None = None) -> Access:
+        return await self._gateway.view(context, lambda state: state.access, need=need)
 
-    async def AuthDisable(self, _request: object, _context: RequestContext) -> Any:
-        return self._with_header(auth_pb2.AuthDisableResponse())
+    async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
+        result_of(await self._calls.submit(context, command), AccessResult)
+        return self._with_header(response)
 
-    async def UserList(self, _request: object, _context: RequestContext) -> Any:
-        return self._with_header(auth_pb2.AuthUserListResponse())
+    async def _protect_root(self, context: RequestContext, *names: str) -> None:
+        """Refuse to take root's rights away while authentication is enabled, as etcd does."""
+        if set(names) == {ROOT} and (await self._access(context)).mode is Mode.ON:
+            raise EtcdError(BAD_MANAGEMENT)
 
-    async def RoleList(self, _request: object, _context: RequestContext) -> Any:
-        return self._with_header(auth_pb2.AuthRoleListResponse())
+    # -- The mode, and logins
 
-    async def Authenticate(self, _request: object, _context: RequestContext) -> NoReturn:
-        """Fail with the error after which etcd's clients continue without a login."""
-        raise EtcdError(NOT_ENABLED)
+    async def AuthStatus(self, _request: object, context: RequestContext) -> Any:
+        """Report a dry run as disabled. etcd's revision starts at 1, and ignores enabling."""
+        access = await self._access(context)
+        is_on = access.mode is Mode.ON
+        revision = access.revision + (not is_on)
+        return self._with_header(pb.AuthStatusResponse(enabled=is_on, authRevision=revision))
+
+    async def AuthEnable(self, _request: object, context: RequestContext) -> Any:
+        if (await self._access(context)).mode is Mode.ON:
+            return self._with_header(pb.AuthEnableResponse())
+        try:
+            command = SetAccess(Mode.ON, for_root=True)
+            return await self._apply(context, command, pb.AuthEnableResponse())
+        except CallError as error:
+            if (wording := _OF_ENABLING.get(error.reason)) is None:
+                raise
+            raise EtcdError(wording, error.reason) from None
+
+    async def AuthDisable(self, _request: object, context: RequestContext) -> Any:
+        if (await self._access(context)).mode is Mode.OFF:
+            return self._with_header(pb.AuthDisableResponse())
+        return await self._apply(context, SetAccess(Mode.OFF), pb.AuthDisableResponse())
+
+    async def Authenticate(self, request: pb.AuthenticateRequest, context: RequestContext) -> Any:
+        """Return a token. After `NOT_ENABLED`, etcd's clients continue without one.
+
+        A dry run gives tokens to valid users, and lets the others continue.
+        """
+        access, gateway = await self._access(context), self._gateway
+        if access.mode is Mode.OFF:
+            raise EtcdError(NOT_ENABLED)
+        try:
+            token = await self._logins.login(gateway, context, request.name, request.password)
+        except CallError as error:
+            if error.reason is not Reason.UNAUTHENTICATED:
+                raise
+            is_on = gateway.gatekeeper.mode is Mode.ON
+            raise EtcdError(LOGIN_FAILED if is_on else NOT_ENABLED, error.reason) from None
+        return self._with_header(pb.AuthenticateResponse(token=token))
+
+    # -- Users
+
+    async def _password(
+        self, request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest, by: RequestContext
+    ) -> Password | None:
+        if request.hashedPassword:
+            raise unimplemented(
+                "cannot use hashedPassword, because kvraft does not store bcrypt hashes; send the "
+                "password itself"
+            )
+        return await self._logins.hash(by, request.password) if request.password else None
+
+    async def UserAdd(self, request: pb.AuthUserAddRequest, context: RequestContext) -> Any:
+        name = _given(request.name, NO_USER_NAME)
+        password = None if request.options.no_password else await self._password(request, context)
+        command = AddUser(name, certificates=(name,), password=password)
+        return await self._apply(self._calls.step_of(context), command, pb.AuthUserAddResponse())
+
+    async def UserChangePassword(
+        self, request: pb.AuthUserChangePasswordRequest, context: RequestContext
+    ) -> Any:
+        name, password = _given(request.name, NO_USER), await self._password(request, context)
+        command = ChangeUser(name, password=password, remove_password=password is None)
+        response = pb.AuthUserChangePasswordResponse()
+        return await self._apply(self._calls.step_of(context), command, response)
+
+    async def UserDelete(self, request: pb.AuthUserDeleteRequest, context: RequestContext) -> Any:
+        await self._protect_root(context, request.name)
+        command = DeleteUser(_given(request.name, NO_USER))
+        return await self._apply(context, command, pb.AuthUserDeleteResponse())
+
+    async def UserGrantRole(
+        self, request: pb.AuthUserGrantRoleRequest, context: RequestContext
+    ) -> Any:
+        name, role = _given(request.user, NO_USER), _given(request.role, NO_ROLE)
+        command = ChangeUser(name, grant_roles=(role,))
+        return await self._apply(context, command, pb.AuthUserGrantRoleResponse())
+
+    async def UserRevokeRole(
+        self, request: pb.AuthUserRevokeRoleRequest, context: RequestContext
+    ) -> Any:
+        await self._protect_root(context, request.name, request.role)
+        command = ChangeUser(_given(request.name, NO_USER), revoke_roles=(request.role,))
+        return await self._apply(context, command, pb.AuthUserRevokeRoleResponse())
+
+    async def UserGet(self, request: pb.AuthUserGetRequest, context: RequestContext) -> Any:
+        """Return a user's roles, to an administrator or to that user."""
+
+        def need(_machine: StateMachine, rights: Rights) -> Denial | None:
+            return None if rights.is_admin or rights.user == request.name else lacks(rights, ADMIN)
+
+        if (user := (await self._access(context, need)).users.get(request.name)) is None:
+            raise EtcdError(NO_USER, Reason.USER_NOT_FOUND)
+        return self._with_header(pb.AuthUserGetResponse(roles=user.roles))
+
+    async def UserList(self, _request: object, context: RequestContext) -> Any:
+        users = (await self._access(context)).users
+        return self._with_header(pb.AuthUserListResponse(users=sorted(users)))
+
+    # -- Roles
+
+    async def RoleAdd(self, request: pb.AuthRoleAddRequest, context: RequestContext) -> Any:
+        """Add a role. A script that took a built-in role for its own would grant too much."""
+        if (name := _given(request.name, NO_ROLE_NAME)) in BUILT_IN_ROLES:
+            raise invalid(f"cannot add the role {name}, because it is built in; use another name")
+        return await self._apply(context, SetRole(name, must_be_new=True), pb.AuthRoleAddResponse())
+
+    async def RoleDelete(self, request: pb.AuthRoleDeleteRequest, context: RequestContext) -> Any:
+        await self._protect_root(context, request.role)
+        command = DeleteRole(_given(request.role, NO_ROLE))
+        return await self._apply(context, command, pb.AuthRoleDeleteResponse())
 
     async def RoleGrantPermission(
-        self, request: auth_pb2.AuthRoleGrantPermissionRequest, _context: RequestContext
-    ) -> NoReturn:
-        raise EtcdError(NO_ROLE if request.HasField("perm") else NO_PERMISSION)
+        self, request: pb.AuthRoleGrantPermissionRequest, context: RequestContext
+    ) -> Any:
+        """Set a role's permission on a range, in place of its previous one on the same range."""
+        if not request.HasField("perm"):
+            raise EtcdError(NO_PERMISSION)
+        grants = grants_on(request.perm.key, request.perm.range_end)
+        if not grants or (verbs := VERBS.get(request.perm.permType)) is None:
+            raise EtcdError(BAD_MANAGEMENT)
+        granted = tuple(grants.pop(verb) for verb in verbs)
+        command = ChangeRole(_given(request.name, NO_ROLE), granted, tuple(grants.values()))
+        return await self._apply(context, command, pb.AuthRoleGrantPermissionResponse())
 
-    async def _not_offered(self, _request: object, _context: RequestContext) -> NoReturn:
-        raise unimplemented(
-            "users, roles and authentication are not offered yet; restrict access with client "
-            "certificates (--client-tls-ca)"
-        )
+    async def RoleRevokePermission(
+        self, request: pb.AuthRoleRevokePermissionRequest, context: RequestContext
+    ) -> Any:
+        revoked = tuple(grants_on(request.key, request.range_end).values())
+        command = ChangeRole(_given(request.role, NO_ROLE), revoke=revoked)
+        return await self._apply(context, command, pb.AuthRoleRevokePermissionResponse())
 
-    async def _no_user(self, _request: object, _context: RequestContext) -> NoReturn:
-        raise EtcdError(NO_USER)
+    async def RoleGet(self, request: pb.AuthRoleGetRequest, context: RequestContext) -> Any:
+        """Return a role's permissions, to an administrator or to a user with that role."""
+        role = request.role
 
-    async def _no_role(self, _request: object, _context: RequestContext) -> NoReturn:
-        raise EtcdError(NO_ROLE)
+        def need(machine: StateMachine, rights: Rights) -> Denial | None:
+            is_allowed = rights.is_admin or role in machine.access.users[rights.user].roles
+            return None if is_allowed else lacks(rights, ADMIN)
 
-    AuthEnable = UserAdd = RoleAdd = _not_offered
-    UserGet = UserDelete = UserChangePassword = UserGrantRole = UserRevokeRole = _no_user
-    RoleGet = RoleDelete = RoleRevokePermission = _no_role
+        access = await self._access(context, need)
+        if role not in access.roles and role not in BUILT_IN_ROLES:
+            raise EtcdError(NO_ROLE, Reason.ROLE_NOT_FOUND)
+        permissions = permissions_of(access.grants_of(role))
+        return self._with_header(pb.AuthRoleGetResponse(perm=permissions))
+
+    async def RoleList(self, _request: object, context: RequestContext) -> Any:
+        """List the roles that are not built in, so that a new cluster has none, as in etcd."""
+        roles = (await self._access(context)).roles
+        return self._with_header(pb.AuthRoleListResponse(roles=sorted(roles)))
+
+
+def _given(name: str, if_empty: Wording) -> str:
+    if not name:
+        raise EtcdError(if_empty)
+    return name

@@ -43,6 +43,11 @@ MAYBE_APPLIED: Final = etcd_wording(
 NO_LEADER: Final = etcd_wording(StatusCode.UNAVAILABLE, "no leader")
 STOPPED: Final = etcd_wording(StatusCode.UNAVAILABLE, "server stopped")
 NO_CONNECTION: Final = Wording(StatusCode.UNAVAILABLE, "there is no connection available")
+_FAILED: Final = StatusCode.FAILED_PRECONDITION
+NO_USER: Final = etcd_wording(_FAILED, "user name not found")
+NO_ROLE: Final = etcd_wording(_FAILED, "role name not found")
+NO_USER_NAME: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "user name is empty")
+BAD_MANAGEMENT: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "invalid auth management")
 _TOO_LARGE: Final = _detailed(StatusCode.INVALID_ARGUMENT, "request is too large")
 _TOO_MANY: Final = _detailed(StatusCode.RESOURCE_EXHAUSTED, "too many requests")
 _DENIED: Final = _detailed(StatusCode.PERMISSION_DENIED, "permission denied")
@@ -74,6 +79,14 @@ _BY_REASON: Final[Mapping[Reason, Wording]] = {
     Reason.TOO_MANY_WAITERS: _TOO_MANY,
     Reason.FENCE_REQUIRED: _DENIED,
     Reason.INVARIANT: _DENIED,
+    Reason.UNAUTHENTICATED: etcd_wording(StatusCode.UNAUTHENTICATED, "invalid auth token"),
+    Reason.PERMISSION_DENIED: _DENIED._replace(has_details=False),
+    Reason.USER_EXISTS: etcd_wording(_FAILED, "user name already exists"),
+    Reason.USER_NOT_FOUND: NO_USER,
+    Reason.ROLE_EXISTS: etcd_wording(_FAILED, "role name already exists"),
+    Reason.ROLE_NOT_FOUND: NO_ROLE,
+    Reason.ROLE_NOT_GRANTED: etcd_wording(_FAILED, "role is not granted to the user"),
+    Reason.PERMISSION_NOT_GRANTED: etcd_wording(_FAILED, "permission is not granted to the role"),
     Reason.MEMBER_UNKNOWN: etcd_wording(StatusCode.NOT_FOUND, "member not found"),
     Reason.MEMBER_SILENT: _detailed(
         StatusCode.FAILED_PRECONDITION, "re-configuration failed due to not enough started members"
@@ -84,6 +97,8 @@ _BY_REASON: Final[Mapping[Reason, Wording]] = {
     **dict.fromkeys(_UNSERVED, NO_LEADER),
 }
 """The reasons that etcd has words for. The others keep kvraft's code and text."""
+_WITHOUT_TOKEN: Final = {"none": NO_USER_NAME, "certificate": _DENIED}
+"""The wording of UNAUTHENTICATED by the kind of credential. Clients log in after the first."""
 _OF_WRITES: Final = {**_BY_REASON, **dict.fromkeys(_UNSERVED, NO_CONNECTION)}
 _OF_STREAMS: Final = {
     **_BY_REASON,
@@ -103,6 +118,8 @@ def wording_of(error: CallError, table: Mapping[Reason, Wording] = _BY_REASON) -
         return error.wording
     if error.outcome is Outcome.UNKNOWN:
         return MAYBE_APPLIED
+    if error.reason is Reason.UNAUTHENTICATED and error.more.get("credential") in _WITHOUT_TOKEN:
+        return _WITHOUT_TOKEN[error.more["credential"]]
     return table.get(error.reason) or Wording(STATUS[error.reason], f"kvraft: {error.message}")
 
 

@@ -10,6 +10,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import StatusCode, Wording, refused_error, require
 from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.permissions import txn_denial
 from kvraft.api.etcd.ranges import (
     Selection,
     add_rows,
@@ -34,12 +35,14 @@ from kvraft.api.etcd.transactions import (
 from kvraft.api.gateway import GetState
 from kvraft.api.long_responses import LongResponse
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
-from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
 from kvraft.core.etcd_reads import steps
 from kvraft.core.etcd_validation import etcd_refusal
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import EtcdResult, Refused
 from kvraft.etcd import kv_pb2
+from kvraft.replica.credentials import Need
 from kvraft.replica.outcomes import Answer, Denied
 
 _SORTED_STREAM: Final = Wording(
@@ -67,17 +70,19 @@ class KeyValueService:
     def range(self, request: kv_pb2.RangeRequest) -> ReadCall[kv_pb2.RangeResponse]:
         key, fields = request.key, len(request.ListFields())
         if key and fields == 1:
-            return ReadCall(partial(self._write_key, key))
+            need = Grant(Verb.READ, key, key + b"\0")
+            return ReadCall(partial(self._write_key, key), LINEARIZABLE, need)
         check_range(request)
+        need = Grant(Verb.READ, *bounds(key, request.range_end))
         if fields == 2 and request.serializable:
-            return ReadCall(partial(self._write_key, key), _options_of(request))
+            return ReadCall(partial(self._write_key, key), _options_of(request), need)
 
         def build(space: Workspace) -> Building:
             response = kv_pb2.RangeResponse()
             self._fill(response.header, space.machine.revision)
             return build_range(space, request, moment_of(request, space.machine), response)
 
-        return self._sliced_read(build, _options_of(request))
+        return self._sliced_read(build, _options_of(request), need)
 
     def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, machine: StateMachine) -> None:
         """Answer the most frequent read: the current value of one key."""
@@ -87,9 +92,11 @@ class KeyValueService:
             add_rows(response.kvs.add, ((key, found[1:6]),))
 
     def _sliced_read(
-        self, build: Callable[[Workspace], Building], options: ReadOptions
+        self, build: Callable[[Workspace], Building], options: ReadOptions, need: Need
     ) -> ReadCall[Any]:
-        return ReadCall(lambda _response, _machine: SlicedResponse(build, self._max_bytes), options)
+        return ReadCall(
+            lambda _response, _machine: SlicedResponse(build, self._max_bytes), options, need
+        )
 
     async def RangeStream(
         self,
@@ -103,8 +110,9 @@ class KeyValueService:
             raise EtcdError(_SORTED_STREAM)
         if has_filters(request):
             raise EtcdError(_FILTERED_STREAM)
-        get_state: GetState
-        get_state = await future_of(partial(self._gateway.read, context, _options_of(request)))
+        need = Grant(Verb.READ, *bounds(request.key, request.range_end))
+        read = partial(self._gateway.read, context, _options_of(request), need=need)
+        get_state: GetState = await future_of(read)
         space = Workspace(get_state(), self._max_bytes)
         revision = space.machine.revision
         selection = Selection(space, request, moment_of(request, space.machine))
@@ -184,7 +192,8 @@ class KeyValueService:
 
         # The revisions are not awaited, because only the branch that runs must have valid ones.
         is_serializable = _options_of(*reader.ranges).serializable
-        return self._sliced_read(build, ReadOptions(True) if is_serializable else LINEARIZABLE)
+        options = ReadOptions(True) if is_serializable else LINEARIZABLE
+        return self._sliced_read(build, options, partial(txn_denial, command))
 
     def _write_txn(
         self,

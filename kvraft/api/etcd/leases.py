@@ -4,15 +4,20 @@ Both APIs share one set of leases, so this service also renews, describes and re
 kvraft's own API. Only the list leaves some out: those that implement the TTL of a single key.
 """
 
+from bisect import bisect_left
 from collections.abc import AsyncIterator
+from functools import partial
+from itertools import accumulate
 from typing import Any, Final
 
 from kvraft.api.calls import Answering, Calls, CommandCall, OpenStreams, ReadCall, Send, SlicedRead
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid, refused_error
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
 from kvraft.api.leases import KeepAliveStream, is_gone
+from kvraft.api.needs import ANY_USER
 from kvraft.api.requests import LINEARIZABLE
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.etcd_commands import EtcdLeaseGrant
@@ -20,12 +25,15 @@ from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import ETCD_TTL_MAX_MS
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseDescription, LeaseResult, RevokeResult
+from kvraft.core.rights import Denial, Rights
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.replica.outcomes import Answer, Denied
 
 TTL_MIN_S: Final = 2
 """A shorter TTL is raised to this one, as in etcd with its default election timeout."""
+CHECKED_KEYS: Final = 2_000
+"""A step of listing the leases ends once it has checked the right to this many keys."""
 
 
 class LeaseService:
@@ -84,16 +92,33 @@ class LeaseService:
                 response.grantedTTL = _seconds(lease.ttl_ms)
                 response.keys.extend(lease.keys)
 
-        return ReadCall(write)
+        need = partial(lease_denial, lease_id) if with_keys else ANY_USER
+        return ReadCall(write, LINEARIZABLE, need)
 
     def leases(self, _: lease_pb2.LeaseLeasesRequest) -> SlicedRead[lease_pb2.LeaseLeasesResponse]:
-        """List the granted leases in the order in which they expire."""
+        """List the granted leases in the order in which they expire.
+
+        As in etcd, the caller must be allowed to read the keys of all of them.
+        """
         deadlines: dict[int, int] = {}
-        after = 0
+        after, size = 0, self._calls.limits.lease_page
+
+        def need(machine: StateMachine, rights: Rights) -> Denial | None:
+            """Check the next page, and shorten it to bound the number of keys in one step."""
+            nonlocal size
+            if sees_all_keys(rights):
+                return None
+            page, _more = machine.list_leases(after, self._calls.limits.lease_page)
+            counts = list(accumulate(each.key_count for each in page))
+            size = bisect_left(counts, CHECKED_KEYS, hi=max(len(page) - 1, 0)) + 1
+            listed = (
+                it.lease_id for it in page[:size] if not machine.is_implicit_lease(it.lease_id)
+            )
+            return next(filter(None, (lease_denial(it, machine, rights) for it in listed)), None)
 
         def write(response: lease_pb2.LeaseLeasesResponse, machine: StateMachine) -> bool:
             nonlocal after
-            page, more = machine.list_leases(after, self._calls.limits.lease_page)
+            page, more = machine.list_leases(after, size)
             for lease in page:
                 after = lease.lease_id
                 if not machine.is_implicit_lease(lease.lease_id):
@@ -104,7 +129,7 @@ class LeaseService:
                     response.leases.add(ID=lease_id)
             return not more
 
-        return SlicedRead(write, LINEARIZABLE)
+        return SlicedRead(write, LINEARIZABLE, need)
 
     def _write_grant(self, response: lease_pb2.LeaseGrantResponse, answer: Answer | Denied) -> None:
         lease = self._result_of(response.header, answer, LeaseResult)

@@ -14,6 +14,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, StatusCode, Wording, require
 from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
 from kvraft.api.etcd.headers import Headers
+from kvraft.api.needs import OPERATE
 from kvraft.api.requests import ReadOptions
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.etcd_reads import RangeRead
@@ -97,7 +98,8 @@ class MaintenanceService:
 
     async def Alarm(self, request: maintenance_pb2.AlarmRequest, context: RequestContext) -> Any:
         """List the alarms. An alarm is a condition of the store, so no request can change it."""
-        await self._gateway.view(context, lambda _: None)
+        need = None if request.action == request.GET else OPERATE
+        await self._gateway.view(context, lambda _: None, need=need)
         response, active = maintenance_pb2.AlarmResponse(), self._alarms(self._node.status())
         named = [each for each in active if each.alarm == request.alarm]
         if request.action == request.GET:

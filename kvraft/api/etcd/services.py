@@ -57,7 +57,7 @@ class EtcdServices:
 
         cluster = ClusterService(calls, headers, node, members or MemberDirectory(), services.calls)
         maintenance = MaintenanceService(calls, headers, node, services.backups)
-        auth = AuthService(calls, headers)
+        auth = AuthService(calls, headers, services.logins)
 
         self.methods = {
             f"/{descriptor.full_name}/{method.name}": self._method(method, service)

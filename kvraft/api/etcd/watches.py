@@ -9,10 +9,12 @@ from typing import Any, Final, NamedTuple
 from kvraft.api.buffers import Unanswered
 from kvraft.api.calls import Calls, OpenStreams, Send
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.errors import CallError, StatusCode
+from kvraft.api.etcd.errors import NO_USER_NAME, EtcdError, wording_of
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
+from kvraft.api.refusals import REASONS
 from kvraft.api.requests import Unreadable
 from kvraft.api.watches import HistoryTurns
 from kvraft.core.commands import Reason
@@ -128,9 +130,7 @@ class WatchStream:
         revision, watch_id = self._gateway.revision, creation.watch_id or self._choose_id()
         start = creation.start or revision + 1
         if start < self._gateway.oldest_etcd_watch:
-            # clientv3 would lose the compacted revision if one response said both things.
-            await self._respond(watch_id, revision, created=True)
-            await self._report_compacted(watch_id)
+            await self._create_compacted(watch_id, revision)
             return
         try:
             watcher = await self._gateway.watch(
@@ -141,14 +141,24 @@ class WatchStream:
                 notify=partial(self._on_news, watch_id),
             )
         except CallError as error:
-            if error.reason is not Reason.OVERLOAD:
+            if error.reason is Reason.COMPACTED:  # while the caller's rights were being checked
+                await self._create_compacted(watch_id, revision)
+            elif error.reason in REASONS:
+                await self._refuse(_cancel_reason(error))
+            elif error.reason is Reason.OVERLOAD:
+                await self._refuse(f"kvraft: {error.message}")
+            else:
                 raise
-            await self._refuse(f"kvraft: {error.message}")
             return
         self._watches[watch_id] = _Watch(watcher, creation)
         watcher.take()  # the hub's initial message, which `created` replaces
         self._ready[watch_id] = None
         await self._respond(watch_id, revision, created=True)
+
+    async def _create_compacted(self, watch_id: int, revision: int) -> None:
+        """Send two responses, because clientv3 would lose the compacted revision in one."""
+        await self._respond(watch_id, revision, created=True)
+        await self._report_compacted(watch_id)
 
     def _choose_id(self) -> int:
         while self._next_id in self._watches:
@@ -210,16 +220,27 @@ class WatchStream:
         if message is not None or watcher.is_behind:
             self._ready[watch_id] = None
         if message is None:
-            if watcher.ended is None:
-                return
-            if watcher.ended.reason is not Reason.COMPACTED:
-                raise self._gateway.watch_error(watcher.ended)
-            del self._watches[watch_id]
-            await self._report_compacted(watch_id)
+            if watcher.ended is not None:
+                await self._on_end(watch_id, self._gateway.watch_error(watcher.ended))
         elif message.changes:
             await self._send_events(watch_id, watch, message)
         elif creation.progress_notify and creation.start <= self._gateway.revision:
             await self._respond(watch_id, message.revision)
+
+    async def _on_end(self, watch_id: int, error: CallError) -> None:
+        """Cancel a watch that the node has ended, or fail the whole stream."""
+        kind = self._context.credential.kind
+        if error.reason is Reason.COMPACTED:
+            del self._watches[watch_id]
+            await self._report_compacted(watch_id)
+        elif error.reason not in REASONS:
+            raise error
+        elif kind == "none":
+            # Authentication was enabled. After this code, a client logs in and resumes its watches.
+            raise EtcdError(NO_USER_NAME._replace(code=StatusCode.UNAVAILABLE), error.reason)
+        else:
+            error.more = {"credential": kind}
+            await self._cancel(watch_id, _cancel_reason(error))
 
     async def _send_events(self, watch_id: int, watch: _Watch, message: Message) -> None:
         """Send whole revisions in one response, or in fragments if the watch allows that."""
@@ -253,6 +274,12 @@ class WatchStream:
         response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
         self._headers.fill(response.header, revision)
         await self._send(response.SerializeToString() + events)
+
+
+def _cancel_reason(error: CallError) -> str:
+    """Return a refusal in the format of Go's errors, which clients compare exactly."""
+    code, message, _ = wording_of(error)
+    return f"rpc error: code = {code.name.title().replace('_', '')} desc = {message}"
 
 
 async def _encode(changes: deque[Change], room: int, *, previous: bool) -> bytes:

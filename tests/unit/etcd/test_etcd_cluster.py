@@ -1,4 +1,4 @@
-"""etcd's Cluster, Maintenance and Auth services, through the JSON gateway of a scripted node."""
+"""etcd's Cluster and Maintenance services, through the JSON gateway of a scripted node."""
 
 import hashlib
 import json
@@ -228,19 +228,3 @@ async def test_only_the_leader_moves_leadership_and_only_to_a_voter(http):
         assert (await move(targetID=target))["message"] == "etcdserver: bad leader transferee"
     assert (await move(targetID=known["n3"]), http.node.leader) == ({}, "n3")
     assert (await move(targetID=known["n1"]))["message"] == "etcdserver: not leader"
-
-
-# -- Auth
-
-
-async def test_authentication_is_disabled_and_cannot_be_enabled(http):
-    assert "enabled" not in await call(http, "auth/status")
-    assert await call(http, "auth/authenticate", name="root") == {
-        "code": 9, "message": "etcdserver: authentication is not enabled",
-    }  # fmt: skip
-    for path in ("enable", "user/add", "role/add"):
-        assert (await call(http, f"auth/{path}", name="root"))["code"] == 12
-    for kind in ("user", "role"):
-        assert (await call(http, f"auth/{kind}/list")).keys() == {"header"}
-        missing = await call(http, f"auth/{kind}/get", name="root", role="root")
-        assert missing["message"] == f"etcdserver: {kind} name not found"
