@@ -137,6 +137,7 @@ class Authorizer:
         self.rights = _OF_NODE
         """The caller's rights, if the caller is valid."""
         self.session_owner = 0
+        """The user or node that must own the command's session; 0 if the caller is invalid."""
         self.is_blind = False
         """Whether the command writes a key that the caller may not read."""
         self.claims: tuple[tuple[Owners, int, tuple[int, int]], ...] = ()
@@ -240,10 +241,13 @@ class Authorizer:
 
     def lock_request(self, request_id: int | None, *, with_lease: bool = False) -> None:
         rights, locks = self.rights, self._locks
-        if request_id is None or rights.is_admin:
+        if request_id is None:
             return
         record, owner = locks.live(request_id), locks.owners.get(request_id)
-        if owner is not None and owner[0] != rights.user_id:
+        is_own = owner is not None and owner[0] == rights.user_id
+        if rights.is_admin and not is_own:
+            return
+        if owner is not None and not is_own:
             raise _forbidden("the lock request belongs to another user")
         if not rights.allows_keys(LOCK, record.names):
             raise _forbidden(f"user {rights.user!r} lacks the right to a lock of the request")

@@ -363,7 +363,7 @@ class Deduplication:
 
         If None is returned, there is guaranteed to be room to store the request's result.
         """
-        found = self._look_up(identity, request_hash, now_ms, limits)
+        found = self._look_up(identity, now_ms, limits, request_hash)
         if found is None or isinstance(found, Refused):
             return found
         if found.result is None:
@@ -388,7 +388,7 @@ class Deduplication:
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
         """Return a request's stored result. If there is none, cancel the request permanently."""
-        found = self._look_up(identity, b"", now_ms, limits)
+        found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
         if found is None:
@@ -417,7 +417,7 @@ class Deduplication:
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
-        self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, now_ms: int, limits: ApplyLimits, request_hash: bytes = b""
     ) -> StoredOutcome | Refused | None:
         if isinstance(identity, KeyRequestId):
             found = self.outcomes.of_key(identity.key, self.user_id, request_hash)

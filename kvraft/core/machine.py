@@ -12,9 +12,8 @@ from itertools import islice
 from typing import assert_never
 
 from kvraft.core import concealment
-from kvraft.core.access import AuditRecord
-from kvraft.core.access_changes import change_access
-from kvraft.core.access_commands import ANONYMOUS, NODE, AccessCommand, Caller, Mode, SetQuota, Verb
+from kvraft.core.access_commands import ANONYMOUS, AccessCommand, Mode
+from kvraft.core.access_machine import AccessMachine
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
@@ -65,7 +64,6 @@ from kvraft.core.locks import (
     request_state,
 )
 from kvraft.core.results import (
-    AccessResult,
     AcquireResult,
     AttachResult,
     Ending,
@@ -80,15 +78,12 @@ from kvraft.core.results import (
     NameResult,
     Refused,
     ReleaseResult,
-    Resolved,
     Result,
     RevokeResult,
-    SessionResult,
     UpgradeResult,
     bounded_unmet,
 )
-from kvraft.core.rights import Denial, Rights
-from kvraft.core.state import State
+from kvraft.core.rights import Rights
 from kvraft.core.validation import invalid, shown
 from kvraft.core.versions import ACCESS_SINCE, HELD, keeps_limits, keeps_numbers
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
@@ -106,7 +101,7 @@ _OtherMutation = (
 _OFF, _ON = Mode.OFF, Mode.ON
 
 
-class StateMachine(State):
+class StateMachine(AccessMachine):
     """The replicated key-value store. Only applying a committed log entry modifies it."""
 
     __slots__ = ()
@@ -240,52 +235,7 @@ class StateMachine(State):
         if isinstance(command, Configure | MemberDisk):
             return invalid("a change of members cannot have a caller in the log")
         result = self._execute(command)
-        if rights is None:
-            return result
-        if isinstance(command, SessionOpen) and isinstance(result, SessionResult):
-            owner = (self._authorizer.session_owner, 0)
-            self._deduplication.sessions.owners.put(result.session_id, owner)
-        elif self.access.mode is _ON and self._caller != NODE:
-            if isinstance(result, Resolved):
-                return concealment.of_outcome(result, rights)
-            if isinstance(result, Refused) and result.reason is Reason.DEADLOCK:
-                return concealment.of_deadlock(result, rights)
-        return result
-
-    def _enforce(self, denial: Denial, command: BareCommand | Request) -> bool:
-        """Report a denial unless the mode is OFF, and return whether the command is refused."""
-        mode = self.access.mode
-        if mode is not _OFF:
-            bare = command.mutation if isinstance(command, Request) else command
-            record = AuditRecord(len(self.revisions), self._caller, bare, denial.refused)
-            self.audit.append(
-                record._replace(is_denial=True, is_dry_run=mode is not _ON, need=denial.need)
-            )
-        return mode is _ON
-
-    def _change_access(self, command: AccessCommand) -> AccessResult | Refused:
-        access, before = self.access, self.access.revision
-        if isinstance(command, SetQuota):
-            refused = self._quotas.replace(command, self._keyspace, self.limits)
-            result = refused or AccessResult(before)
-        else:
-            result = change_access(access, command, self._caller, self._unix_ms)
-        self.rights_changed |= access.revision != before
-        refused = result if isinstance(result, Refused) else None
-        self.audit.append(AuditRecord(len(self.revisions), self._caller, command, refused))
-        return result
-
-    def _own_lease(self, lease_id: int) -> None:
-        if self._user:
-            self._leases.owners.put(lease_id, (self._deduplication.user_id, 0))
-
-    def _is_revoked(self, request_id: int, record: LockRequest) -> bool:
-        """Return whether a lock request's credential has lost the right. Call only in mode ON."""
-        owner = self._lock_requests.owners.get(request_id)
-        if owner is None:
-            return False
-        rights = self.access.rights(Caller("", owner[1]))
-        return rights is None or not rights.allows_keys(Verb.LOCK, record.names)
+        return result if rights is None else self._for_user(command, result, rights)
 
     def _keep_unconfirmed(self, overdue: list[int]) -> list[int]:
         """Confirm the grants whose clients may be unable to, and return the other lock requests.

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Self
 
 from kvraft.core.access import Access, AuditRecord
-from kvraft.core.access_commands import ANONYMOUS
+from kvraft.core.access_commands import ANONYMOUS, Caller, Verb
 from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import (
     BareCommand,
@@ -127,12 +127,7 @@ class State:
         self.limits = limits or ApplyLimits()
         self.version = self._next_version = version
         """The cluster version in effect for the current log entry, and for the next entry."""
-        self.revisions: list[int] = []
-        """The store's revision after each command of the last entry."""
-        self.changes: list[Revision] = []
-        """The key changes made by the last applied log entry, grouped by revision."""
-        self.lock_changes: list[LockChange] = []
-        """The state changes of lock requests in the last applied entry, in order."""
+        self._init_reports()
         self._members, self._configuration = dict(members or {}), configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
@@ -150,18 +145,25 @@ class State:
         self._ending_leases: set[int] = set()
         """IDs of the leases that expire in the log entry being applied; empty between entries."""
         self._ending_requests: frozenset[int] = frozenset()
-        self._quotas = Quotas(quotas)
-        self._init_access(access or Access())
+        self._init_access(access or Access(), quotas)
 
-    def _init_access(self, access: Access) -> None:
-        self.access = access
-        """Users, roles and the mode, with the checks for reads and watches."""
+    def _init_reports(self) -> None:
+        self.revisions: list[int] = []
+        """The store's revision after each command of the last entry."""
+        self.changes: list[Revision] = []
+        """The key changes made by the last applied log entry, grouped by revision."""
+        self.lock_changes: list[LockChange] = []
+        """The state changes of lock requests in the last applied entry, in order."""
         self.rights_changed = False
         """Whether the last entry changed a user, a role, a credential or the mode."""
         self.audit: list[AuditRecord] = []
         """The denials and the access commands of the last entry."""
         self.commands: Sequence[BareCommand | Request] = ()
         """The commands of the last entry, without `As`."""
+
+    def _init_access(self, access: Access, quotas: Sequence[Quota]) -> None:
+        self._quotas, self.access = Quotas(quotas), access
+        """Users, roles and the mode, with the checks for reads and watches."""
         sessions = self._deduplication.sessions
         self._authorizer = Authorizer(access, self._leases, sessions, self._lock_requests)
         self._unix_ms = 0
@@ -182,6 +184,14 @@ class State:
     def lease_owner(self, lease_id: int) -> int:
         """Return the `user_id` of a lease's owner, or 0 if it has none."""
         return (self._leases.owners.get(lease_id) or (0, 0))[0]
+
+    def checked_keys(self, caller: Caller, lease_id: int, *, attaches: bool) -> int:
+        """Return the number of keys and locks that are examined if the caller uses a lease."""
+        rights = self.access.rights(caller)
+        if rights is None or rights.allows(Verb.WRITE) or not self.has_lease(lease_id):
+            return 0
+        is_own = self.lease_owner(lease_id) == rights.user_id
+        return 0 if attaches and is_own else self._lease_extent(lease_id)
 
     def quotas(self) -> Sequence[Quota]:
         """Return all quotas with their use, sorted by prefix."""

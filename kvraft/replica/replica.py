@@ -829,9 +829,7 @@ class Replica:
 
     def _entry_unix_ms(self) -> int:
         """Return the wall-clock time for a new entry, or 0 while older nodes cannot decode it."""
-        if self.machine.version < ACCESS_SINCE:
-            return 0
-        return int(self._environment.unix_time() * 1000)
+        return 0 if self.machine.version < ACCESS_SINCE else self.unix_ms()
 
     def _decode(self, payload: bytes) -> Entry:
         """Decode a log entry. The simulator overrides this to decode once for all nodes."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_args
 
-from kvraft.core.access_commands import AccessCommand
+from kvraft.core.access_commands import AccessCommand, Caller
 from kvraft.core.commands import (
     Acquire,
     ActionKind,
@@ -68,6 +68,8 @@ PLACES_A_COST = 40
 """Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
 STEPS_A_COST = 200
 """Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
+CHECKED_KEYS_A_COST = 500
+"""Number of a lease's keys whose rights can be checked in the time of one put (0.2 ms)."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
 
@@ -82,15 +84,20 @@ class EntryCosts:
         self._machine = machine
         self._wide = wide
         self._given: dict[bytes, int] = {}
+        self._caller: Caller | None = None  # of the latest command that had one
 
     def of(self, command: Command | Operation | EtcdOperation) -> int:
         condition = 0
         if command.__class__ is As:
-            command = command.command
+            self._caller, command = command.caller, command.command
         if isinstance(command, Request):
             if command.condition is not None:
                 condition = self._condition(command.condition)
             command = command.mutation
+        if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
+            attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)
+            keys = self._machine.checked_keys(self._caller, lease_id, attaches=attaches)
+            condition += keys // CHECKED_KEYS_A_COST
         if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
             key = command.key
             self._given[key] = self._given.get(key, 0) + len(command.value)

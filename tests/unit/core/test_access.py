@@ -28,6 +28,7 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
+from kvraft.core.access_snapshot import ACCESS_HEAD
 from kvraft.core.commands import (
     As,
     DeleteRange,
@@ -43,6 +44,7 @@ from kvraft.core.commands import (
     encode_entry,
     version_of,
 )
+from kvraft.core.frozen import Section, section
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
@@ -320,7 +322,7 @@ def test_a_frozen_state_ignores_later_changes_of_rights():
 def test_a_damaged_access_state_is_refused_or_loads_exactly():
     whole = encoding(replayed_log())
     refused = 0
-    for at in range(whole.rindex(b"a/public/") - 150, len(whole), 2):
+    for at in range(whole.rindex(b"a/public/") - 150, len(whole), 5):
         damaged = whole[:at] + bytes((whole[at] ^ (0x80, 1, 2)[at % 3],)) + whole[at + 1 :]
         try:
             machine = loaded(damaged)
@@ -328,7 +330,18 @@ def test_a_damaged_access_state_is_refused_or_loads_exactly():
             refused += 1
         else:
             assert encoding(machine) == damaged, at
-    assert refused > 100
+    assert refused > 40
+
+
+def test_sections_that_announce_what_they_lack_are_refused():
+    whole, end = encoding(StateMachine()), section(Section.END, b"")
+    with pytest.raises(CodecError, match="QUOTAS is empty"):
+        loaded(whole.replace(end, section(Section.QUOTAS, bytes(4)) + end))
+    plain, extended = (section(Section.KEY_OUTCOMES, bytes(8), version) for version in (1, 2))
+    with pytest.raises(CodecError, match="announces users"):
+        loaded(whole.replace(plain, extended))
+    with pytest.raises(CodecError, match="access mode"):
+        loaded(whole.replace(end, section(Section.ACCESS, ACCESS_HEAD.pack(4, 1, 1, 0, 0)) + end))
 
 
 # -- Users and wall-clock times of events

@@ -10,15 +10,18 @@ from kvraft.core.access_commands import (
     ANONYMOUS,
     NODE,
     RECOVERY,
+    AddToken,
     AddUser,
     ChangeRole,
     ChangeUser,
     DeleteUser,
     Grant,
     Mode,
+    RevokeToken,
     SetAccess,
     SetQuota,
     Verb,
+    token_digest,
 )
 from kvraft.core.authorization import PROPOSED_BY_NODES, RULES
 from kvraft.core.commands import (
@@ -83,6 +86,7 @@ from kvraft.core.results import (
     Resolved,
 )
 from kvraft.core.snapshot import restored
+from kvraft.replica.traits import EntryCosts
 
 DENIED, UNKNOWN = Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED
 ADD = (Action(ActionKind.ADD, 1),)
@@ -541,6 +545,14 @@ def test_the_work_of_checking_leases_is_bounded(monkeypatch):
     assert reason(by(machine, BOB, EtcdTxn((), (first, same)))) is None
 
 
+def test_the_leader_counts_the_check_of_a_large_lease_as_work():
+    machine = with_users()
+    by(machine, ALICE, EtcdLeaseGrant(5_000, 7), *(Put(b"s/%d" % n, b"", 7) for n in range(500)))
+    put, renew = Put(b"s/1", b"", 7), LeaseKeepAlive(7)
+    uses = [(ALICE, put), (ADA, renew), (BOB, put), (ALICE, renew), (BOB, Txn(None, (put,)))]
+    assert [EntryCosts(machine, 9).of(As(*each)) for each in uses] == [1, 1, 2, 2, 2]
+
+
 # -- Locks
 
 
@@ -563,6 +575,22 @@ def test_a_lock_request_belongs_to_its_user():
     assert apply(machine, lock(BOB), As(ADA, Release(b"bob")))[1].released
     by(machine, ADA, ChangeUser("bob", revoke_roles=("b",)))
     assert_denied(machine, BOB, Release(b"unknown"))
+
+
+def test_releasing_a_lock_keeps_a_lease_that_the_user_may_not_revoke():
+    machine = with_users()
+    by(machine, ALICE, LeaseGrant(5_000, 7), Acquire(b"r", (b"a/l",), lease_id=7))
+    by(machine, ADA, Put(b"b/1", b"", 7))
+    assert_denied(machine, ALICE, Release(b"r", end_lease=True))
+    assert by(machine, ALICE, Release(b"r")).released
+
+
+def test_a_waiter_from_before_the_switch_is_granted():
+    machine = with_users(Mode.OFF)
+    apply(machine, lock(BOB), lock(ALICE).command, As(ADA, SetAccess(Mode.ON)))
+    by(machine, BOB, Release(b"bob"))
+    apply(machine, at=machine.limits.attach_ms)
+    assert machine.acquisition(b"alice").standing is LockRequestState.GRANTED
 
 
 def test_a_lock_from_before_the_switch_keeps_working():
@@ -602,6 +630,16 @@ def test_a_revoked_waiter_is_never_granted():
     for each in (loaded(encoding(machine)), machine):
         by(each, ADA, ChangeRole("a", on_prefix(b"s/", Verb.LOCK)))
         assert [it.key for it in each.lock_changes if it.tokens] == [b"bob"]
+
+
+@pytest.mark.parametrize("user", ["ada", "alice"])
+def test_a_waiter_that_asks_again_with_a_new_credential_keeps_its_turn(user):
+    machine = with_users()
+    by(machine, ADA, *(AddToken(user, token_digest(it)) for it in (b"old", b"new")))
+    old, new = map(machine.access.by_token, (b"old", b"new"))
+    apply(machine, lock(BOB), lock(old), As(ADA, RevokeToken(old.credential)), lock(new))
+    by(machine, BOB, Release(b"bob"))
+    assert machine.acquisition(user.encode()).standing is LockRequestState.GRANTED
 
 
 def test_a_revoked_waiter_gets_no_more_keepalives():

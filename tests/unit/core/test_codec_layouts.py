@@ -7,10 +7,28 @@ from typing import get_args
 
 import pytest
 
+from kvraft.core.access_commands import (
+    AddToken,
+    AddUser,
+    Caller,
+    ChangeRole,
+    ChangeUser,
+    DeleteRole,
+    DeleteUser,
+    Grant,
+    Mode,
+    Password,
+    RevokeToken,
+    SetAccess,
+    SetQuota,
+    SetRole,
+    Verb,
+)
 from kvraft.core.commands import (
     Acquire,
     Action,
     ActionKind,
+    As,
     Attach,
     Bootstrap,
     Command,
@@ -66,6 +84,7 @@ from kvraft.core.etcd_commands import (
 )
 from kvraft.core.limits import OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.results import (
+    AccessResult,
     AcquireResult,
     AttachResult,
     CasResult,
@@ -244,6 +263,29 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         ),
         (EtcdLeaseGrant(7, 5), "22", "01" + Q(5) + Q(7)),
         (Compact(7), "23", Q(7)),
+        (As(Caller("u", 2), SessionOpen(), True), "25", "01" + Q(2) + "0175" + "0e020000000000"),
+        (
+            AddUser("u", ("r",), ("c",), Password(b"s", b"d")),
+            "26",
+            "0175" + "010172" + "01010063" + "01" + "0173" + "0164",
+        ),
+        (
+            ChangeUser("u", False, ("g",), ("r",), ("a",), ("c",), None, True),
+            "27",
+            "0175" + "0100" + "010167" + "010172" + "01010061" + "01010063" + "00" + "01",
+        ),
+        (DeleteUser("u"), "28", "0175"),
+        (AddToken("u", b"d", "l", 9), "29", Q(9) + "0175" + "0164" + "016c"),
+        (RevokeToken(3), "2a", Q(3)),
+        (SetRole("r", (Grant(Verb.ADMIN),), True), "2b", "01" + "0172" + "0100" + "00060000"),
+        (
+            ChangeRole("r", (), (Grant(Verb.WRITE, b"a", b"b"),)),
+            "2c",
+            "0172" + "0000" + "0100" + "0102" + "010061" + "010062",
+        ),
+        (DeleteRole("r"), "2d", "0172"),
+        (SetAccess(Mode.ON, for_root=True), "2e", "0301"),
+        (SetQuota(b"p", None, 5), "2f", "02" + Q(0) + Q(5) + "010070"),
     ],
 )
 def test_the_layout_of_a_command_stays(command, kind, body):
@@ -265,6 +307,7 @@ def test_the_layout_of_a_command_stays(command, kind, body):
         (RevokeResult(5, 2), "05", Q(5) + Q(2)),
         (MemberResult(1, "n", 2), "06", Q(1) + Q(2) + "016e"),
         (MarkerResult(3, 4), "07", Q(3) + Q(4)),
+        (AccessResult(3, 4), "1a", Q(3) + Q(4)),
         (UpgradeResult(3), "16", Q(3)),
         (LimitsResult(ApplyLimits(*range(LIMITS))), "17", "".join(map(Q, range(LIMITS)))),
         (EtcdResult(7, 2, (1, 2)), "19", Q(7) + "02000000" + "0200" + "01000000" + "02000000"),

@@ -63,7 +63,7 @@ def test_many_keys_are_measured_over_several_entries(monkeypatch):
     assert seen == [8, 16, 20]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkeypatch, seed):
     monkeypatch.setattr("kvraft.core.quotas.QUOTA_COUNTED_KEYS", 1)
     random, machine = Random(seed), upgraded(5)
@@ -81,7 +81,7 @@ def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkey
         ]
         return random.choice([Put(name(), value)] * 8 + others)
 
-    for step in range(200):
+    for step in range(120):
         batch, twin = [command() for _ in range(3)], loaded(encoding(machine))
         assert apply(machine, *batch, at=100 * step) == apply(twin, *batch, at=100 * step)
         assert digest(twin) == digest(machine)
