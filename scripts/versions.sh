@@ -44,10 +44,13 @@ if [ -z "$first" ]; then
 fi
 echo "== one cluster with the first and the last Python"
 "$environment/bin/python" tests/support/two_pythons.py "build/versions/$first-newest/bin/python"
-grep -oE '"[A-Za-z-]+>=[0-9.]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/versions/oldest.txt
+grep -oE '"[A-Za-z-]+>=[0-9.b]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/versions/oldest.txt
 check "$first" oldest -c build/versions/oldest.txt
 echo "== the schedulers beside the oldest APScheduler and Celery"
 "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider tests/frameworks/test_schedulers_beside_the_originals.py
+echo "== the spans and histograms with the oldest OpenTelemetry"
+"$environment/bin/python" -m pip install -q --disable-pip-version-check -c build/versions/oldest.txt opentelemetry-sdk
+"$environment/bin/python" -m pytest -q -p no:cacheprovider tests/frameworks/test_opentelemetry.py
 echo "== the generated code with protobuf 6, the version in between"
 "$environment/bin/python" -m pip install -q --disable-pip-version-check --upgrade \
     'protobuf>=6,<7' grpcio-health-checking grpcio-reflection

@@ -33,6 +33,7 @@ from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import name_of
 from kvraft_client._scheduling.timeline import NEVER
 from kvraft_client._scheduling.timelines import Change, Notice
+from kvraft_client._telemetry import mark_as_background
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.schedules import Schedule
 
@@ -395,6 +396,7 @@ def _key_of(job: Any) -> tuple[str, str]:
 
 def _dispatch(dispatcher: Dispatcher, wakeup: Event) -> None:
     """Run the dispatcher until shutdown has been requested and no job is still due."""
+    mark_as_background()
     while not _exiting.is_set():
         wakeup.clear()
         is_stopping = dispatcher.stop_at != NEVER

@@ -1,7 +1,6 @@
 """Interfaces to the process environment: clocks, thread checks, owner IDs and backup files."""
 
 import _thread
-import errno
 import os
 import queue
 import secrets
@@ -9,33 +8,25 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any, BinaryIO
 from weakref import ref
 
 from kvraft.v1 import cluster_pb2
+from kvraft_client import _platforms
 from kvraft_client.errors import ClientClosed, Exhausted, InvalidRequest, Unavailable
 from kvraft_client.values import SnapshotInfo
 
 # -- Clocks that keep working when a test freezes time
 
 
-_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-
-boot_time: Callable[[], float] = (
-    time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
-)
-"""A monotonic clock in seconds that includes time during which the machine was suspended, if the
-platform has such a clock.
-
-`time.monotonic` excludes that time, so after a suspend an expired lease would still appear valid.
-Linux uses CLOCK_BOOTTIME here, and macOS uses CLOCK_MONOTONIC.
-"""
+boot_time = _platforms.boot_time
+"""The clock for leases and timeouts, which keeps counting while the machine is suspended."""
 
 
 def offset_s() -> float:
@@ -45,8 +36,7 @@ def offset_s() -> float:
     deadline with the real clock. Without the correction, every call in a test with frozen time
     would time out immediately.
     """
-    clock = getattr(time, "clock_gettime", None)
-    real = time.time() if clock is None else clock(time.CLOCK_REALTIME)
+    real = _platforms.wall_time()
     # The time-machine library also fakes `clock_gettime`, so ask that library for the real time.
     machine = sys.modules.get("time_machine")
     if machine is not None:
@@ -232,7 +222,7 @@ class SnapshotFile:
             raise InvalidRequest("the backup path is empty: pass the path of a file")
         self.path = Path(path)
         # Look for a trailing slash in the original string, because `Path` removes trailing slashes.
-        if os.fspath(path).endswith(os.sep):
+        if _platforms.names_a_directory(os.fspath(path)):
             raise InvalidRequest(f"cannot write {path}: the path names a directory, not a file")
         if not self.path.name or (self.path.exists() and not self.path.is_file()):
             # The path must be a regular file. Otherwise, renaming the finished backup to this path
@@ -278,18 +268,10 @@ class SnapshotFile:
             )
         with self._naming_the_file():
             self._file.flush()
-            os.fsync(self._file.fileno())
+            _platforms.sync_file(self._file.fileno())
             self._file.close()
         self._partial.replace(self._target)
-        directory = os.open(self._target.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        except OSError as error:
-            # Some network file systems do not support fsync on a directory.
-            if error.errno != errno.EINVAL:
-                raise
-        finally:
-            os.close(directory)
+        _platforms.sync_directory(self._target.parent)
         return SnapshotInfo(str(self.path), self._index, self._revision, self._written)
 
     @contextmanager

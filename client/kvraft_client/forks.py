@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Protocol
 from weakref import WeakSet
 
+from kvraft_client._platforms import register_fork_hooks
 from kvraft_client.errors import ClientClosed
 
 
@@ -85,10 +86,7 @@ class _Forks:
 
 
 _forks = _Forks()
-if hasattr(os, "register_at_fork"):  # Windows has no fork.
-    os.register_at_fork(
-        before=_forks.before, after_in_parent=_forks.in_parent, after_in_child=_forks.in_child
-    )
+register_fork_hooks(_forks.before, _forks.in_parent, _forks.in_child)
 
 
 def detect_fork() -> None:

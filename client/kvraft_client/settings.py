@@ -1,22 +1,23 @@
 """A local cache of the keys under a prefix, kept up to date by a watch."""
 
 import logging
-from collections.abc import Iterator, Mapping
-from math import inf
+from collections.abc import Callable, Iterator, Mapping
+from math import inf, isfinite
 from os import getpid
 from threading import Condition, RLock, Thread
 from types import MappingProxyType
-from typing import Any
+from typing import Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from kvraft_client import shared
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.watching import Watch
+from kvraft_client._telemetry import mark_as_background
 from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Event
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.environment import boot_time
-from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError, Unavailable
+from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError, Unavailable, WrongType
 from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.requests import Data, as_prefix
 
@@ -35,6 +36,16 @@ STALL_S = 5.0
 """A watch thread that has not run for this long counts as stalled."""
 POLL_S = 1.0
 """Maximum age of the cached values in a uWSGI master process, which polls instead of watching."""
+_SWITCHES = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(
+    ("false", "no", "off", "0"), False
+)
+_REQUIRED: Any = object()
+
+Default = TypeVar("Default")
+
+
+class InvalidSetting(WrongType, ValueError):  # noqa: N818 - like the client's other errors
+    """The value of a setting cannot be converted to the requested type."""
 
 
 class Settings(Mapping[str, str]):
@@ -106,8 +117,18 @@ class Settings(Mapping[str, str]):
         copy = self._copy
         return (copy.values if copy.watched_by == getpid() else self._values())[name]
 
+    @overload
+    def get(self, name: str, /) -> str | None: ...
+    @overload
+    def get(self, name: str, /, default: Default) -> str | Default: ...
+    @overload
+    def get(self, *, name: str) -> str | None: ...
+    @overload
+    def get(self, *, name: str, default: Default) -> str | Default: ...
     def get(self, name: str, default: Any = None) -> Any:
-        """Return one setting from the cache.
+        """Return one setting from the cache, as a string.
+
+        Every non-empty string is true, including "false", so use `get_bool` for a switch.
 
         Args:
             name: The key without the prefix.
@@ -118,6 +139,80 @@ class Settings(Mapping[str, str]):
         """
         copy = self._copy
         return (copy.values if copy.watched_by == getpid() else self._values()).get(name, default)
+
+    @overload
+    def get_bool(self, name: str) -> bool: ...
+    @overload
+    def get_bool(self, name: str, default: Default) -> bool | Default: ...
+    def get_bool(self, name: str, default: Any = _REQUIRED) -> Any:
+        """Return one setting as a bool.
+
+        `true`, `yes`, `on` and `1` are true, and `false`, `no`, `off` and `0` are false. Case and
+        surrounding white space are ignored.
+
+        Args:
+            name: The key without the prefix.
+            default: The value to return if the setting does not exist.
+
+        Raises:
+            KeyError: The setting does not exist, and there is no `default`.
+            InvalidSetting: The setting is not one of these words, even with a `default`.
+            Unavailable: The settings were never loaded, and there is no `fallback`.
+        """
+        return self._parsed(name, default, _as_bool, "true, false, yes, no, on, off, 1 or 0")
+
+    @overload
+    def get_int(self, name: str) -> int: ...
+    @overload
+    def get_int(self, name: str, default: Default) -> int | Default: ...
+    def get_int(self, name: str, default: Any = _REQUIRED) -> Any:
+        """Return one setting as an integer.
+
+        Args:
+            name: The key without the prefix.
+            default: The value to return if the setting does not exist.
+
+        Raises:
+            KeyError: The setting does not exist, and there is no `default`.
+            InvalidSetting: The setting is not a decimal integer, even with a `default`.
+            Unavailable: The settings were never loaded, and there is no `fallback`.
+        """
+        return self._parsed(name, default, int, "an integer")
+
+    @overload
+    def get_float(self, name: str) -> float: ...
+    @overload
+    def get_float(self, name: str, default: Default) -> float | Default: ...
+    def get_float(self, name: str, default: Any = _REQUIRED) -> Any:
+        """Return one setting as a float.
+
+        Args:
+            name: The key without the prefix.
+            default: The value to return if the setting does not exist.
+
+        Raises:
+            KeyError: The setting does not exist, and there is no `default`.
+            InvalidSetting: The setting is not a finite number, even with a `default`.
+            Unavailable: The settings were never loaded, and there is no `fallback`.
+        """
+        return self._parsed(name, default, _as_float, "a finite number")
+
+    def _parsed(self, name: str, default: Any, parse: Callable[[str], Any], expected: str) -> Any:
+        if isinstance(default, str | bytes):  # A default of "false" would be true.
+            raise TypeError(f"the default of the setting {name!r} must not be text: {default!r}")
+        text = self.get(name)
+        if text is None:
+            if default is _REQUIRED:
+                raise KeyError(name)
+            return default
+        try:
+            return parse(text)
+        except (KeyError, ValueError):
+            key = _text(self._copy.prefix) + name
+            raise InvalidSetting(
+                f"cannot use the setting {key!r}, because its value is {text[:40]!r}: set it to "
+                f"{expected}"
+            ) from None
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.all())
@@ -350,6 +445,7 @@ class _WatchedCopy(_Copy):
         return mine
 
     def _run(self) -> None:
+        mark_as_background()
         try:
             while not self._is_closed:
                 self._watch_once(self._requested)
@@ -411,6 +507,17 @@ class _WatchedCopy(_Copy):
             values[self._name(event.key)] = _text(event.entry.value)
         else:
             values.pop(self._name(event.key), None)
+
+
+def _as_bool(text: str) -> bool:
+    return _SWITCHES[text.strip().lower()]
+
+
+def _as_float(text: str) -> float:
+    number = float(text)
+    if not isfinite(number):
+        raise ValueError(text)
+    return number
 
 
 def _text(data: bytes) -> str:

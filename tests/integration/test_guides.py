@@ -43,7 +43,8 @@ def test_the_first_example_of_the_client(module_cluster):
 
 
 def test_the_snippets_of_the_client(module_cluster):
-    _, strict, child, _ = blocks(CLIENT, "python")  # test_client_network.py runs the last block
+    # test_opentelemetry.py and test_client_network.py run the last two blocks.
+    _, strict, child, _, _ = blocks(CLIENT, "python")
     exec(child.replace('"nobody"', str(os.getuid())), {"subprocess": subprocess, "command": "true"})
     with warnings.catch_warnings(), Client(module_cluster.endpoints) as kv:
         exec(strict, {"warnings": warnings, "kvraft_client": kvraft_client})

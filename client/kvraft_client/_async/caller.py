@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
-from sys import is_finalizing
-from typing import Generic, TypeVar
+from sys import is_finalizing, modules
+from typing import Any, Generic, TypeVar, cast
 
 import grpc
 
 from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2
+from kvraft_client import _telemetry as telemetry
 from kvraft_client import redirection
 from kvraft_client._async.discovery import Discovery
 from kvraft_client._async.recovery import Recovery
@@ -151,6 +152,7 @@ class Probes:
 
 
 Result = TypeVar("Result")
+Sender = TypeVar("Sender", bound=Callable[..., Any])
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -187,6 +189,7 @@ class Caller:
         """
         self._endpoints = Endpoints(config.endpoints, backend.QUIET_S)
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
+        self._served_by = ""  # The endpoint that answered the last call.
         self._probes = Probes(self._probe)
         self._logins = Probes(self._log_in)
         self._needs_login = config.credential.needs_login
@@ -225,11 +228,26 @@ class Caller:
         limit_s, caller = self.limit_s(timeout), self.here()
         before = caller.nesting.enter()
         try:
-            return await caller.exchange(
-                method, request, method.effect, limit_s, attempt_s=attempt_s
-            )
+            exchange = caller.exchange
+            if telemetry.API in modules:
+                exchange = self.observed(method, exchange)
+            return await exchange(method, request, method.effect, limit_s, attempt_s=attempt_s)
         finally:
             caller.end_call(before)
+
+    def observed(self, method: Method[Any, Any], send: Sender) -> Sender:
+        """Wrap a function that returns an `Answered`, so that OpenTelemetry records the call."""
+        observation = telemetry.of_call(method.path, self.config.cluster)
+        if observation is telemetry.UNOBSERVED:
+            return send
+
+        async def observe(*arguments: Any, **options: Any) -> Any:
+            with observation:
+                answer = await send(*arguments, **options)
+                observation.answered(answer.result)
+                return answer
+
+        return cast("Sender", observe)
 
     def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
         """Record that this thread's call has finished. In uWSGI's master process, also close idle
@@ -308,6 +326,8 @@ class Caller:
         except AttemptError as error:
             failed = error
         else:
+            if address != self._served_by:
+                self._note_failover(address)
             return Answered(result, begun)
         attempts = self._begun(effect, begun, limit_s, settings)
         attempts.limit(begun)
@@ -400,6 +420,20 @@ class Caller:
         """Handle a failed attempt. Return the seconds to wait before retrying, or raise the call's
         final error.
         """
+        failure, observation = failed.failure, telemetry.current.get() or telemetry.UNOBSERVED
+        observation.attempted(failure.endpoint)
+        wait_s = self._pause_after(failed, attempts)
+        observation.retried(failure)
+        _LOG.debug(
+            "retrying in %.3f s, because an attempt at %s failed: %s: %s",
+            wait_s,
+            failure.endpoint,
+            failure.reason or failure.code,
+            failure.message,
+        )
+        return wait_s
+
+    def _pause_after(self, failed: AttemptError, attempts: Attempts) -> float:
         if self._refresh_token(failed.failure, attempts):
             return 0.0
         if self._discovery is not None:
@@ -596,11 +630,18 @@ class Caller:
         except grpc.RpcError as error:
             raise attempt_failed(error, address) from error
         self._learn_from(result, address)
+        if address != self._served_by:
+            self._note_failover(address)
         if attempts.effect is Effect.IDENTIFIED and attempts.maybe_applied_at is not None:
             # The mutation may already have been applied by an earlier attempt, so report the send
             # time of that attempt.
             sent_at = attempts.maybe_applied_at
         return Answered(result, sent_at)
+
+    def _note_failover(self, address: str) -> None:
+        before, self._served_by = self._served_by, address
+        if before:
+            _LOG.debug("failover: calls now go to %s instead of %s", address, before)
 
     def _learn_from(self, result: object, address: str) -> None:
         header = getattr(result, "header", None)
@@ -611,6 +652,8 @@ class Caller:
         """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
         belongs to a different cluster. `sent` is false for the response to a health check.
         """
+        if telemetry.API in modules and (observation := telemetry.current.get()) is not None:
+            observation.attempted(address)
         with self.lock:
             if self._endpoints.is_of(address, header.cluster_id):
                 self._endpoints.answered(address, header.node, header.raft_term, self.now())

@@ -12,6 +12,7 @@ import grpc
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._backends.nesting import Nesting, Serving
+from kvraft_client._telemetry import start_rpc
 from kvraft_client.contact import ChannelHealth
 from kvraft_client.environment import (
     NO_THREAD,
@@ -234,7 +235,7 @@ class _Stream:
         self._nesting.expect(self)  # gRPC will call `__next__` on a new thread.
         error: Any = None
         try:
-            call = self._multi(self, metadata=self._metadata)
+            call = start_rpc(self._multi, self, metadata=self._metadata)
             if self._metadata is not None and not self._may_send:
                 self._confirm(self._metadata, call)
             for message in call:

@@ -6,6 +6,7 @@ from threading import Thread
 from typing import Any, TypeVar
 
 from kvraft_client import shared
+from kvraft_client._telemetry import mark_as_background
 from kvraft_client.forks import reset_in_child
 
 WAIT_S = 3.0
@@ -28,8 +29,12 @@ def in_background(function: Callable[[], Result]) -> "Future[Result]":
         except Exception as error:  # noqa: BLE001 - the future raises it
             future.set_exception(error)
 
+    def call_on_thread() -> None:
+        mark_as_background()
+        call()
+
     try:
-        Thread(target=call, name="kvraft-schedule-call", daemon=True).start()
+        Thread(target=call_on_thread, name="kvraft-schedule-call", daemon=True).start()
     except RuntimeError:  # Python 3.12 cannot start threads during interpreter shutdown
         call()
     return future

@@ -20,6 +20,7 @@ from apscheduler.events import (
 )
 from apscheduler.executors.base import run_coroutine_job, run_job
 
+from kvraft_client import _telemetry as telemetry
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._sync.runs import Run
 from kvraft_client.errors import KvraftError
@@ -99,8 +100,9 @@ class Batch:
         """Run the job on this thread, and return the events for the scheduler's listeners."""
         for at in self._in_time():
             run = self._begin(at)
-            with _inside(run):
+            with _inside(run, self.job.name) as observation:
                 events = run_job(_OnTime(self.job), self.jobstore, [at], self.logger.name)
+                observation.failed(_error_in(events))
             wait([self._end(run, events)], WAIT_S)
         return self.events
 
@@ -114,9 +116,10 @@ class Batch:
             if run is None:
                 with suppress(asyncio.CancelledError):
                     run = await asyncio.wrap_future(in_background(partial(self._begin, at)))
-            with _inside(run):
+            with _inside(run, self.job.name) as observation:
                 job = _OnTime(self.job)
                 events = await run_coroutine_job(job, self.jobstore, [at], self.logger.name)
+                observation.failed(_error_in(events))
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([asyncio.wrap_future(self._end(run, events))], timeout=WAIT_S)
         return self.events
@@ -152,7 +155,7 @@ class Batch:
 
     def _end(self, run: Run | None, events: list[Any]) -> "Future[None]":
         self.events += events
-        error = next((each.exception for each in events if each.code == EVENT_JOB_ERROR), None)
+        error = _error_in(events)
 
         def record() -> None:
             if run is not None:
@@ -163,11 +166,20 @@ class Batch:
         return in_background(record)
 
 
+def _error_in(events: list[Any]) -> BaseException | None:
+    return next((each.exception for each in events if each.code == EVENT_JOB_ERROR), None)
+
+
 @contextmanager
-def _inside(run: Run | None) -> Iterator[None]:
-    """Make the given run the current run of `this_run()` inside the `with` block."""
-    before = running.set(run)
+def _inside(run: Run | None, name: str) -> Iterator[telemetry.Observation]:
+    """Make the given run the current run of `this_run()` and of OpenTelemetry inside the `with`
+    block.
+    """
+    # The job's thread or task may have inherited the dispatcher's mark as a background thread.
+    before, mark = running.set(run), telemetry.current.set(None)
     try:
-        yield
+        with telemetry.of_run(name) as observation:
+            yield observation
     finally:
+        telemetry.current.reset(mark)
         running.reset(before)

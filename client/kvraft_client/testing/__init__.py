@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
+def _load(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     module = "kvraft_client.testing.memory" if name == "MemoryStore" else "kvraft_chaos.testing"
@@ -42,3 +42,8 @@ def __getattr__(name: str) -> Any:
             raise
         text = f"kvraft_client.testing needs {error.name}: pip install 'kvraft[chaos]'"
         raise ImportError(text, name=error.name) from error
+
+
+# Hide `__getattr__` from type checkers, which would otherwise accept any misspelt import.
+if not TYPE_CHECKING:
+    __getattr__ = _load

@@ -106,7 +106,7 @@ def parse_action(text: str, *, values: Values | None = None, strict: bool = Fals
 
 @cache
 def _parser() -> Lark:
-    grammar = files("kvraft_client.text").joinpath("grammar.lark").read_text()
+    grammar = files("kvraft_client.text").joinpath("grammar.lark").read_text(encoding="utf-8")
     return Lark(grammar, parser="lalr", start=["condition", "action"], propagate_positions=True)
 
 

@@ -11,7 +11,7 @@ from fake_node import FakeNode, bare
 from waiting import until
 
 from kvraft_client import Client, InvalidRequest, Unavailable, operations, shared
-from kvraft_client.settings import Settings
+from kvraft_client.settings import InvalidSetting, Settings
 
 
 @pytest.fixture
@@ -34,6 +34,29 @@ def test_they_are_read_like_a_dictionary_and_follow_every_change(settings, kv):
     until(lambda: dict(settings) == {"size": "9"})
     assert dict(before) == {"colour": "blue"}
     assert settings.cut_off_s == 0
+
+
+@pytest.mark.parametrize(
+    ("getter", "valid", "invalid"),
+    [
+        ("get_bool", {"false": False, "Off\n": False, "0": False, "TRUE": True}, ["", "2", "nope"]),
+        ("get_int", {"-7": -7, " 0\n": 0}, ["", "1.5", "true"]),
+        ("get_float", {"2": 2.0, "1e-3": 0.001}, ["", "1,5", "nan", "inf"]),
+    ],
+)
+def test_typed_getters_convert_a_value_or_refuse_it(kv, settings, getter, valid, invalid):
+    kv.txn(then=[operations.put(f"shop/={text}", text) for text in (*valid, *invalid)])
+    get = getattr(settings, getter)
+
+    assert [repr(get(f"={text}", None)) for text in valid] == [*map(repr, valid.values())]
+    for text in invalid:
+        with pytest.raises(InvalidSetting, match=f"'shop/={text}', because its value is '{text}'"):
+            get(f"={text}", None)
+    assert get("missing", 1) == 1
+    with pytest.raises(KeyError, match="missing"):
+        get("missing")
+    with pytest.raises(TypeError, match="must not be text"):
+        get("missing", "false")
 
 
 def test_a_prefix_without_its_slash_is_refused():

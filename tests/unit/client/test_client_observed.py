@@ -1,0 +1,54 @@
+"""The client's debug log, and its behavior with interceptors and without OpenTelemetry's SDK."""
+
+import logging
+import subprocess
+import sys
+
+import grpc
+
+from kvraft_client import Client
+
+
+def test_retries_and_failovers_are_logged(start, connect, caplog):
+    nodes = start(2)
+    kv = connect(*nodes, timeout=60)
+    kv.put("k", "v")
+    caplog.set_level(logging.DEBUG, "kvraft_client")
+    nodes[0].stop()
+    kv.get("k")
+
+    assert f"because an attempt at {nodes[0].endpoint} failed" in caplog.text
+    assert f"calls now go to {nodes[1].endpoint} instead of {nodes[0].endpoint}" in caplog.text
+    assert {each.levelname for each in caplog.records if each.name == "kvraft_client"} == {"DEBUG"}
+
+
+class AsGenerator(grpc.UnaryStreamClientInterceptor):
+    """Replaces a stream by a generator, which has no `cancel`, as tracing libraries do."""
+
+    def intercept_unary_stream(self, continuation, client_call_details, request):
+        yield from continuation(client_call_details, request)
+
+
+def test_a_watch_behind_an_interceptor_can_be_closed(start):
+    def network(endpoint, _credentials, options):
+        return grpc.intercept_channel(grpc.insecure_channel(endpoint, options), AsGenerator())
+
+    with Client(start().endpoint, network=network) as kv, kv.watch("k") as watch:
+        assert watch.next(timeout=0.01) is None  # the reader thread now waits in the generator
+        watch.close()
+        assert list(watch) == []
+
+
+def test_opentelemetry_is_neither_imported_nor_used_unless_the_application_does():
+    program = """
+import sys
+from kvraft_client import Client, _telemetry
+with Client("memory:") as kv:
+    with kv.lock("a"):
+        kv.put("a", "b")
+    assert "opentelemetry" not in sys.modules
+    import opentelemetry.trace
+    assert kv.get("a") == "b"
+    assert _telemetry.of_run("a") is _telemetry.UNOBSERVED
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
