@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint coverage chaos calls bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint platforms coverage chaos calls bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/compat --ignore tests/containers
@@ -42,6 +42,11 @@ lint: ## run ruff, mypy and the import contracts
 	@$(BIN)/ruff format -q --check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+
+platforms: ## run mypy for macOS and Windows
+	@scripts/bootstrap.sh dev
+	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
 
 quick: ## run only the fast unit and property tests
 	@scripts/bootstrap.sh dev

@@ -15,6 +15,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
+from kvraft import platforms
 from kvraft.consensus.interface import Frontends
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
@@ -605,6 +606,7 @@ def _is_there(path: Path, flag: str) -> bool:
     except (FileNotFoundError, NotADirectoryError, ValueError):
         return False
     except PermissionError as error:
+        platforms.require_unix()
         above = (
             each
             for each in reversed(path.absolute().parents)

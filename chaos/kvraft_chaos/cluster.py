@@ -3,7 +3,6 @@
 import atexit
 import contextlib
 import os
-import resource
 import shutil
 import signal
 import subprocess
@@ -14,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from kvraft import platforms
 from kvraft_chaos import slow_disk, wall_clock
 from kvraft_chaos.checkers.leaders import LeaderFact, facts_in_log
 from kvraft_chaos.machine import ProcessReaper, free_ports
@@ -153,6 +153,7 @@ class LocalDisk:
         replace_file(disk_file(self._node.directory), str(sync_ms))
 
     def fill(self) -> str:
+        platforms.require_unix()
         if self._node.directory.is_mount():
             fill(self._node.directory)
             return "file system filled"
@@ -174,19 +175,19 @@ def limit_files(node: Node) -> None:
         return
     segments = [path.stat().st_size for path in (node.directory / "wal").glob("*.log")]
     words = node.log.stat().st_size + LAST_WORDS_BYTES
-    _, hard = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE)
     limit = max(words, *segments) if segments else words
     with contextlib.suppress(ProcessLookupError):  # the process has just exited
-        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, hard))
+        platforms.limit_file_size(node.process.pid, limit)
 
 
 def fill(directory: Path) -> None:
     """Use up all free space in the directory's file system."""
+    platforms.require_unix()
     descriptor = os.open(directory / FILLER, os.O_WRONLY | os.O_CREAT, 0o600)
     try:
         found = os.statvfs(directory)
         with contextlib.suppress(OSError):
-            os.posix_fallocate(descriptor, 0, found.f_bavail * found.f_frsize)
+            platforms.allocate(descriptor, found.f_bavail * found.f_frsize)
         with contextlib.suppress(OSError):  # use up the remaining space in small writes
             while os.write(descriptor, bytes(4096)):
                 pass
@@ -332,6 +333,7 @@ class ChaosCluster(ObservedCluster):
 
     def kill(self, name: str) -> None:
         """Send SIGKILL, and wait until the process is gone."""
+        platforms.require_unix()
         self._signal(name, signal.SIGKILL)
         process = self.nodes[name].process
         assert process is not None
@@ -340,9 +342,11 @@ class ChaosCluster(ObservedCluster):
 
     def pause(self, name: str) -> None:
         """Suspend a node with SIGSTOP. Its connections stay open, but it does not respond."""
+        platforms.require_unix()
         self._signal(name, signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
+        platforms.require_unix()
         self._signal(name, signal.SIGCONT)
 
     def running(self, name: str) -> bool:
@@ -408,7 +412,7 @@ class ChaosCluster(ObservedCluster):
         atexit.unregister(self.stop)
         processes = [node.process for node in self.nodes.values() if node.process is not None]
         for process in processes:
-            for number in (signal.SIGCONT, signal.SIGTERM):
+            for number in platforms.signals_named("SIGCONT", "SIGTERM"):
                 with contextlib.suppress(ProcessLookupError):
                     process.send_signal(number)
         deadline = time.monotonic() + STOP_SECONDS

@@ -94,6 +94,8 @@ class _Block:
 
 @cache
 def _block() -> _Block:
+    if sys.platform == "win32":
+        raise OSError(errno.ENOSYS, "a local cluster needs Linux or macOS: use WSL or a container")
     try:
         high = int(EPHEMERAL.read_text().split()[0])
     except OSError:
@@ -148,7 +150,7 @@ def wait_until(
 # could leave child processes running.
 
 
-STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOPPING = [getattr(signal, it) for it in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, it)]
 
 
 @contextlib.contextmanager
@@ -223,6 +225,8 @@ def reap(lines: Iterable[str]) -> None:
     Then kill the processes and delete the directories. Processes are tracked by pidfd, because a
     process ID may be reused.
     """
+    if sys.platform != "linux":  # This file also runs as a script, which cannot import kvraft.
+        return
     watched: list[int] = []
     folders: list[str] = []
     for line in map(str.strip, lines):
@@ -244,7 +248,8 @@ def reap(lines: Iterable[str]) -> None:
 def _signalled(watched: Iterable[int], number: int) -> Iterator[int]:
     for pidfd in watched:
         try:
-            signal.pidfd_send_signal(pidfd, number)
+            if sys.platform == "linux":
+                signal.pidfd_send_signal(pidfd, number)
         except ProcessLookupError:
             os.close(pidfd)
         else:

@@ -49,7 +49,8 @@ def slow_down() -> None:
     if named:
         control = Path(named)
         os.fsync = slowed(os.fsync, control)
-        os.fdatasync = slowed(os.fdatasync, control)
+        if hasattr(os, "fdatasync"):  # macOS lacks it
+            os.fdatasync = slowed(os.fdatasync, control)
 
 
 if __name__ == "__main__":

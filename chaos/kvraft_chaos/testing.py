@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
+from kvraft import platforms
 from kvraft_chaos.checkers.linearizability import shortened
 from kvraft_chaos.checkers.model import Model
 from kvraft_chaos.checkers.models import judge, not_compared, not_judged
@@ -469,6 +470,8 @@ class LocalCluster:
         self._started: ChaosCluster | None = None
 
     def __enter__(self) -> Self:
+        if not platforms.IS_UNIX:
+            raise ClusterError(platforms.NO_NODES)
         with ExitStack() as stack:
             proxies = stack.enter_context(embedded_server(seed=os.getpid()))
             self._started = stack.enter_context(ChaosCluster(self.folder, proxies))

@@ -1,10 +1,11 @@
 """The differences between Linux, macOS and Windows that concern the client.
 
-Each function checks for the feature that it needs, rather than for the name of the system.
+Each function checks for the feature that it needs. Checks of `sys.platform` are for type checkers.
 """
 
 import errno
 import os
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,8 +31,8 @@ still appear valid. Linux uses CLOCK_BOOTTIME here, macOS uses CLOCK_MONOTONIC, 
 
 def wall_time() -> float:
     """Return the time of day. Except on Windows, a mock of `time.time` does not affect it."""
-    if hasattr(time, "clock_gettime") and hasattr(time, "CLOCK_REALTIME"):
-        return float(time.clock_gettime(time.CLOCK_REALTIME))
+    if sys.platform != "win32" and hasattr(time, "clock_gettime"):
+        return time.clock_gettime(time.CLOCK_REALTIME)
     return time.time()
 
 
@@ -54,7 +55,7 @@ def sync_file(descriptor: int) -> None:
     with suppress(ImportError):  # Windows
         import fcntl  # noqa: PLC0415
 
-        if hasattr(fcntl, "F_FULLFSYNC") and hasattr(fcntl, "fcntl"):
+        if sys.platform != "win32" and hasattr(fcntl, "F_FULLFSYNC"):
             try:
                 fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             except OSError as error:  # Network file systems may not support the request.

@@ -13,11 +13,13 @@ COMPRESSED = {
     b"PK\x03\x04": "zip",
 }
 """Compression programs, by the magic bytes of their files."""
+STDIN = Path("/dev/stdin")
+"""Pass this very object to `opened` to read standard input. Windows has no such file."""
 
 
 def opened(path: Path) -> TextIO:
     """Open a text file for reading, detecting its Unicode encoding from the first bytes."""
-    file = path.open("rb")
+    file = open(0, "rb", closefd=False) if path is STDIN else path.open("rb")  # noqa: SIM115
     return TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol, cast
 
+from kvraft import platforms
 from kvraft.net.listener import BindError, Listener, open_sockets
 from kvraft.net.pacing import shared_pacer
 from kvraft.net.tls import AcceptingContext, Certificates
@@ -148,7 +149,7 @@ class ClientListener:
             return
         sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
         sock.closed = self._forget
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        platforms.limit_unsent_data(sock, UNSENT_BYTES)
         self._sockets.add(sock)
         task = asyncio.create_task(self._attach(sock))
         self._attaching.add(task)

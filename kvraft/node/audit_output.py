@@ -29,7 +29,7 @@ WARN_S: Final = 600.0
 """A node warns for this long after it has dropped a line."""
 RETRY_S: Final = 1.0
 """Interval at which an idle thread checks the file, and tries to report dropped lines."""
-_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_CLOEXEC
+_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | getattr(os, "O_NOCTTY", 0)
 _STDERR: Final = 2
 
 

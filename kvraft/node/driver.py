@@ -12,9 +12,9 @@ import random
 import sys
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import NoReturn, cast
 
+from kvraft import platforms
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.machine import StateMachine
@@ -38,11 +38,6 @@ SETTLED_S = 60.0
 FREEZE_GROWTH = 1.25
 FREEZE_KEYS = 10_000
 """`gc.freeze` is repeated once the store has 25 % more keys, plus this many, than last time."""
-
-_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that keeps running while the machine is suspended, unlike `time.monotonic` on Linux.
-Otherwise a resumed node would underestimate the staleness of its data.
-"""
 
 
 def start_again(*, has_data: bool) -> NoReturn:
@@ -71,7 +66,8 @@ class Driver:
         leave: Callable[[], None],
         memory_limit: int,
     ) -> None:
-        self.now = partial(time.clock_gettime, _CLOCK)
+        # With another clock, a node would underestimate the staleness of its data after a suspend.
+        self.now = platforms.suspend_aware_clock()
         self.random, self.unix_time = random.random, time.time
         self.event = log_event
         self._loop = asyncio.get_running_loop()

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
+from kvraft import platforms
 from kvraft.formats.printable import printable
 
 # -- Load, over the last minute
@@ -124,6 +125,7 @@ class LogHandler(logging.StreamHandler[TextIO]):
             # would affect other processes. Checking with `select` is not enough, because a write to
             # a nearly full pipe or terminal can still block.
             with suppress(OSError):  # sockets and other users' terminals cannot be reopened
+                platforms.require_unix()
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)
 

@@ -4,6 +4,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from kvraft import platforms
 from kvraft.problems import Code, Problem
 
 IN_MEMORY = frozenset({"tmpfs", "ramfs"})
@@ -15,7 +16,7 @@ PROC = Path("/proc")
 def file_system(folder: Path, proc: Path = PROC) -> str:
     """Return the type of the file system that a directory is on, or "unknown"."""
     with suppress(OSError, KeyError):
-        descriptor = os.open(folder, os.O_PATH)
+        descriptor = platforms.open_for_lookup(folder)
         try:
             details = (proc / f"self/fdinfo/{descriptor}").read_text().splitlines()
         finally:

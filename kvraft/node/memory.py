@@ -4,19 +4,16 @@ Linux kills a process without warning if it exceeds the memory of its cgroup or 
 """
 
 import ctypes
-import resource
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
+from kvraft import platforms
+
 OTHERS_SHARE = 8
 """One eighth of the machine's memory is reserved for the kernel and other programs."""
-LIMITS = {
-    resource.RLIMIT_RSS: "",
-    resource.RLIMIT_DATA: "VmData:",
-    resource.RLIMIT_AS: "VmSize:",
-}
+LIMITS = {"RLIMIT_RSS": "", "RLIMIT_DATA": "VmData:", "RLIMIT_AS": "VmSize:"}
 """Maps each memory rlimit to the /proc/self/status field that shows its usage. RLIMIT_RSS (`ulimit
 -m`) is included although Linux does not enforce it, because operators use it to set a node's memory
 budget. The other two limit address space, of which an idle node reserves 750 MiB.
@@ -64,7 +61,7 @@ def allowed_bytes(root: Path = Path("/")) -> int:
     found = [
         max(limit - _reserved(counted), 1)
         for each, counted in LIMITS.items()
-        if (limit := resource.getrlimit(each)[0]) != resource.RLIM_INFINITY
+        if (limit := platforms.soft_limit(each)) is not None
     ]
     with suppress(OSError, ValueError):
         found += _of_groups(root / "proc/self", root)

@@ -4,7 +4,6 @@ import asyncio
 import gc
 import logging
 import os
-import resource
 import secrets
 import signal
 import socket
@@ -19,6 +18,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from kvraft import platforms
 from kvraft.api.audit import Audit
 from kvraft.api.cluster import HostStatus
 from kvraft.api.etcd.services import EtcdServices
@@ -233,7 +233,7 @@ class Server:
 
     def _handle_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         """Install the graceful shutdown handlers. Before this call, a signal exits at once."""
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        for number in platforms.signals_named("SIGTERM", "SIGINT", "SIGHUP"):
             if signal.getsignal(number) is not signal.SIG_IGN:  # `nohup` ignores SIGHUP
                 loop.add_signal_handler(number, self._stop.set)
 
@@ -530,6 +530,7 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     """Return advice on file ownership for a permission error, or "" for any other error."""
     if not (isinstance(error, StorageError) and isinstance(error.__cause__, PermissionError)):
         return ""
+    platforms.require_unix()
     user = os.getuid()
     # a backup file
     if isinstance(error, DiskFailed) and not _are_related(Path(error.path), data_dir):
@@ -552,11 +553,7 @@ def _are_related(one: Path, other: Path) -> bool:
 
 def allow_open_files() -> None:
     """Raise the soft limit on open files, because clients could exhaust the default of 1,024."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # the operating system may not allow a limit this high
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    platforms.raise_file_limit(OPEN_FILES)
 
 
 def connections_allowed(listeners: int) -> int:
@@ -565,8 +562,8 @@ def connections_allowed(listeners: int) -> int:
     Some file descriptors are kept in reserve, because the node stops if it cannot open a snapshot
     file. The rest are split evenly, so that a full client port does not block health probes.
     """
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    files = OPEN_FILES if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES)
+    soft = platforms.soft_limit("RLIMIT_NOFILE")
+    files = OPEN_FILES if soft is None else min(soft, OPEN_FILES)
     return max(files - OWN_FILES, files // 2) // listeners
 
 

@@ -5,17 +5,14 @@ directly.
 """
 
 import errno
-import fcntl
-import mmap
 import os
-import struct
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from kvraft import platforms
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 
 TEMPORARY = ".tmp"
@@ -26,14 +23,10 @@ delayed the fsyncs of other files by 60 to 80 ms. Freeing it in steps delayed th
 """
 SHRINK_PAUSE_S = 0.005
 """Pause between truncation steps, which lets waiting fsyncs proceed."""
-_DIRECT_BYTES = 4 << 10
-"""Alignment for O_DIRECT reads: a multiple of the logical block size of common devices."""
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
 """The errno values with which a file system reports that it does not support directory fsync."""
-_GET_GENERATION = 0x80087601
-"""Linux's FS_IOC_GETVERSION request, which reads an inode's generation number."""
 CANNOT_SYNC_DIRECTORIES = (
     "this file system cannot make new files durable (typical of folders shared from Windows); "
     "use a local Linux disk, or a named volume in a container"
@@ -175,9 +168,9 @@ class OsDisk:
 
     def file_id(self, path: str) -> FileId:
         with _explained("stat", path):
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            fd = os.open(path, os.O_RDONLY)
             try:
-                return FileId(os.fstat(fd).st_ino, _generation(fd))
+                return FileId(os.fstat(fd).st_ino, platforms.inode_generation(fd))
             finally:
                 os.close(fd)
 
@@ -197,12 +190,8 @@ class OsDisk:
 
     def read_uncached(self, path: str, offset: int, size: int) -> bytes:
         with _reading(path, offset):
-            try:
-                return _read_direct(path, offset, size)
-            except OSError as error:
-                if error.errno != errno.EINVAL:  # EINVAL means that O_DIRECT is unsupported here
-                    raise
-        return self.read(path, offset, size)
+            found = platforms.read_direct(path, offset, size)
+        return self.read(path, offset, size) if found is None else found
 
     def create(self, path: str) -> "OsFile":
         with _explained("create", path):
@@ -216,23 +205,24 @@ class OsDisk:
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
         with _explained("rewrite", path), Path(path).open("r+b", buffering=0) as file:
+            platforms.require_unix()
             rest = memoryview(data)
             while rest:
                 written = os.pwrite(file.fileno(), rest, offset)
                 rest, offset = rest[written:], offset + written
             if sync:
-                os.fsync(file.fileno())
+                platforms.sync(file.fileno())
 
     def truncate(self, path: str, size: int) -> None:
         with _explained("truncate", path), Path(path).open("r+b", buffering=0) as file:
             os.ftruncate(file.fileno(), size)
-            os.fsync(file.fileno())
+            platforms.sync(file.fileno())
 
     def allocate(self, path: str, size: int) -> None:
         with _explained("allocation", path), Path(path).open("xb", buffering=0) as file:
             _give_to_owner(path)
-            os.posix_fallocate(file.fileno(), 0, size)
-            os.fsync(file.fileno())
+            platforms.allocate(file.fileno(), size)
+            platforms.sync(file.fileno())
 
     def rename(self, src: str, dst: str) -> None:
         with _explained("rename", src):
@@ -258,9 +248,10 @@ class OsDisk:
 
     def sync_dir(self, path: str) -> None:
         with _explained("fsync", path):
-            fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            platforms.require_unix()
+            fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
-                os.fsync(fd)
+                platforms.sync(fd)
             except OSError as error:
                 if error.errno in _NO_FSYNC:
                     raise DiskFailed(path, "fsync", CANNOT_SYNC_DIRECTORIES) from error
@@ -274,10 +265,11 @@ class OsDisk:
 
     def lock(self, path: str) -> "OsFile":
         with _explained("lock", path):
-            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            platforms.require_unix()
+            fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
             _give_to_owner(path)
             try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                platforms.lock_file(fd, wait=False)
             except BlockingIOError:
                 owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
                 os.close(fd)
@@ -289,7 +281,7 @@ class OsDisk:
             return OsFile(path, fd)
 
 
-_APPEND = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC
+_APPEND = os.O_WRONLY | os.O_APPEND
 
 
 class OsFile:
@@ -312,32 +304,12 @@ class OsFile:
 
     def sync(self) -> None:
         with _explained("fdatasync", self._path):
-            os.fdatasync(self._fd)
+            platforms.sync(self._fd, data_only=True)
 
     def close(self) -> None:
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             os.close(fd)
-
-
-def _read_direct(path: str, offset: int, size: int) -> bytes:
-    """Read with O_DIRECT, which requires whole blocks and a block-aligned buffer."""
-    skipped = offset % _DIRECT_BYTES
-    blocks = -(-(skipped + size) // _DIRECT_BYTES)
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | getattr(os, "O_DIRECT", 0))
-    try:
-        with mmap.mmap(-1, blocks * _DIRECT_BYTES) as memory:
-            got = os.preadv(fd, [memory], offset - skipped)
-            return memory[skipped : min(got, skipped + size)]
-    finally:
-        os.close(fd)
-
-
-def _generation(fd: int) -> int | None:
-    if sys.platform == "linux":
-        with suppress(OSError):  # many file systems, such as NFS and tmpfs, reject the request
-            return int(struct.unpack_from("I", fcntl.ioctl(fd, _GET_GENERATION, bytes(8)))[0])
-    return None
 
 
 def _syncs_nothing(error: BaseException | None) -> bool:
@@ -346,6 +318,7 @@ def _syncs_nothing(error: BaseException | None) -> bool:
 
 def _give_to_owner(path: str) -> None:
     """When running as root, chown a new file to the directory's owner, so the node can read it."""
+    platforms.require_unix()
     if os.geteuid() == 0:
         owner = Path(path).parent.stat()
         if owner.st_uid:
@@ -382,5 +355,6 @@ def _storage_error(error: OSError, operation: str, path: str) -> StorageError:
 
 
 def _free_bytes(path: str) -> int:
+    platforms.require_unix()
     found = os.statvfs(path)
     return found.f_bavail * found.f_frsize

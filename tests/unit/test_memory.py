@@ -88,7 +88,7 @@ def test_a_container_sees_its_own_group_as_the_top(system, told):
 
 
 def test_a_limit_of_the_process_counts_too(system, monkeypatch):
-    monkeypatch.setattr(memory, "LIMITS", {resource.RLIMIT_RSS: ""})
+    monkeypatch.setattr(memory, "LIMITS", {"RLIMIT_RSS": ""})
     soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
     resource.setrlimit(resource.RLIMIT_RSS, (200 * MIB, hard))
     try:

@@ -3,10 +3,8 @@
 import contextlib
 import os
 import sys
-import termios
 import threading
 import time
-import tty
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TextIO
@@ -15,6 +13,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from kvraft import platforms
 from kvraft_chaos.drills.environment import Environment
 
 # -- Reading single keys, without Enter
@@ -27,6 +26,10 @@ def keyboard(keys: TextIO = sys.stdin) -> Iterator[Callable[[], None]]:
     The mode is restored even if the function is still waiting in another thread. Ctrl-C still sends
     SIGINT.
     """
+    platforms.require_unix()
+    import termios  # noqa: PLC0415 - Windows lacks it
+    import tty  # noqa: PLC0415
+
     before = termios.tcgetattr(keys)
     tty.setcbreak(keys)
     try:

@@ -10,6 +10,7 @@ import sys
 import time
 from typing import Any
 
+from kvraft import platforms
 from kvraft_chaos.drills.environment import Environment
 from kvraft_chaos.drills.output import Drill, Output
 from kvraft_client import Client, FenceRequired, Lock
@@ -125,9 +126,11 @@ class _Worker:
         return self._told({"key": key, "value": value, "fenced": fenced})
 
     def pause(self) -> None:
+        platforms.require_unix()
         self._process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
+        platforms.require_unix()
         self._process.send_signal(signal.SIGCONT)
 
     def _told(self, command: dict[str, Any]) -> dict[str, Any]:

@@ -4,7 +4,6 @@ Operator actions, such as leadership transfers, are also injected as faults.
 """
 
 import asyncio
-import resource
 import sys
 import threading
 from collections.abc import Mapping
@@ -210,7 +209,7 @@ class FullDisk(ReversibleFault):
 
     @staticmethod
     def needs() -> str | None:
-        return None if hasattr(resource, "prlimit") else f"prlimit, which {sys.platform} lacks"
+        return None if sys.platform == "linux" else f"prlimit, which {sys.platform} lacks"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = resolve(cluster, arguments["node"])

@@ -5,7 +5,6 @@ Each node has its own directory with `data/` (its data directory), `log` and `pi
 
 import contextlib
 import errno
-import fcntl
 import itertools
 import json
 import os
@@ -21,6 +20,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+from kvraft import platforms
 from kvraft.config import CLIENT_PORT, HTTP_PORT, MEMBER_COUNTS, PEER_PORT, PORT_STEP, PREFIX
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import OsDisk
@@ -98,7 +98,10 @@ class LocalNode:
                 os.kill(pid, 0)
         except (OSError, ValueError):
             return None
-        return pid if _serves(pid, self.data) else None
+        if (PROCESSES / "self").exists():
+            return pid if _serves(pid, self.data) else None
+        words = platforms.arguments_by_ps(pid)  # trust the pid file only if `ps` does not work
+        return pid if words is None or {"serve", self.endpoint} <= {*words} else None
 
     def last_log_line(self) -> str:
         """Return the last line of the node's log, which usually says why the node exited."""
@@ -118,7 +121,7 @@ def _serves(pid: int, data: Path) -> bool:
         stat = (process / "stat").read_text().rpartition(")")[2].split()
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
-        return not (PROCESSES / "self").exists()  # without /proc, trust the pid file
+        return False
     if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
         return False
     if words == [b""]:  # during exec, the process's arguments are not visible yet
@@ -141,6 +144,8 @@ class LocalCluster:
 
 def describe(directory: Path, count: int | None, base_port: int | None) -> LocalCluster:
     """Return the cluster in `directory`. Reject options that differ from its `cluster.json`."""
+    if not platforms.IS_UNIX:
+        raise ClusterError(platforms.NO_NODES)
     file = directory / "cluster.json"
     if file.exists():
         known = _read_description(file)
@@ -189,6 +194,7 @@ def claimed(cluster: LocalCluster) -> Iterator[None]:
 
     Otherwise two clusters that start at once could both find the ports free, and mix their nodes.
     """
+    platforms.require_unix()
     with contextlib.ExitStack() as claims:
         for node in cluster.nodes:
             # A Unix socket in Linux's abstract namespace is a lock that is freed at process exit.
@@ -380,7 +386,7 @@ def _described(cluster: LocalCluster) -> Iterator[None]:
     except OSError as error:
         raise ClusterError(f"cannot use {cluster.directory}: {error.strerror}") from error
     try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
+        platforms.lock_file(folder, wait=True)
         new = cluster.directory / "cluster.json.new"
         new.write_text(json.dumps(description) + "\n")
         new.replace(cluster.directory / "cluster.json")
@@ -402,6 +408,7 @@ def stopped_on_failure(started: list[LocalNode]) -> Iterator[None]:
 
 def stop(nodes: list[LocalNode]) -> list[str]:
     """Stop nodes with SIGTERM, then SIGKILL. Return the names of the nodes that were running."""
+    platforms.require_unix()
     running = [(node, pid) for node in nodes if (pid := node.pid()) is not None]
     for _, pid in running:
         _signal(pid, signal.SIGTERM)

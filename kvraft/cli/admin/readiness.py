@@ -8,6 +8,7 @@ from pathlib import Path
 
 import grpc
 
+from kvraft import platforms
 from kvraft.cli.admin.local_cluster import (
     POLL_S,
     ClusterError,
@@ -183,4 +184,5 @@ def _processor_s(pid: int | None) -> float:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0
+    platforms.require_unix()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

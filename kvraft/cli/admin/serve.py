@@ -11,13 +11,19 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 
+from kvraft import platforms
+
 
 def main(arguments: Sequence[str]) -> int:
     """Run a node until a signal stops it. If startup fails, print the error and return 1."""
+    if not platforms.IS_UNIX:
+        print(f"kvraft serve: {platforms.NO_NODES}", file=sys.stderr)  # noqa: T201
+        return 1
     for number in (signal.SIGTERM, signal.SIGINT):  # the event loop replaces these handlers later
         signal.signal(number, _stop_before_serving)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # ignored under `nohup`
-        signal.signal(signal.SIGHUP, _stop_before_serving)
+    for number in platforms.signals_named("SIGHUP"):
+        if signal.getsignal(number) is not signal.SIG_IGN:  # ignored under `nohup`
+            signal.signal(number, _stop_before_serving)
     from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls  # noqa: PLC0415
 
     try:

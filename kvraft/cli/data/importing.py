@@ -4,7 +4,6 @@ import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -19,6 +18,8 @@ from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, progress
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import LARGE_VALUES_SINCE
 from kvraft.formats.printable import printable
+from kvraft.formats.text_file import STDIN
+from kvraft.platforms import END_OF_INPUT
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from kvraft_client import Client
     from kvraft_client.fences import Fence
 
-STDIN = Path("/dev/stdin")
 OPERATIONS = 256
 """Maximum keys per transaction, which is the store's limit."""
 BYTES = 1 << 20
@@ -237,7 +237,7 @@ class Importer:
 
 def _read(file: str) -> Export:
     if file == "-" and sys.stdin is not None and sys.stdin.isatty():
-        note("paste the keys, then press Ctrl-D")
+        note(f"paste the keys, then press {END_OF_INPUT}")
     try:
         return read(STDIN if file == "-" else path_of(file))
     except ExportError as error:

@@ -2,7 +2,6 @@
 
 import io
 import os
-import select
 import signal
 import sys
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvraft import platforms
 from kvraft.cli.ui.arguments import End, OneKey, Prefix, Start, note_of_one_key, one_target
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, entry_json, print_json
@@ -100,10 +100,7 @@ def _exit_when_unread(output: int) -> None:
 
     Otherwise the command would notice the closed pipe only when it prints the next event.
     """
-    poll = select.poll()
-    poll.register(output, 0)
-    gone = select.POLLERR | select.POLLHUP  # a closed pipe sets POLLERR, a socket POLLHUP
-    if any(state & gone for _, state in poll.poll()):
+    if platforms.wait_until_unread(output):
         os._exit(1)
 
 

@@ -9,17 +9,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 
-from kvraft.cli.locks.descendants import ARE_VISIBLE, Descendant, descendants_of
+from kvraft.cli.locks.descendants import Descendant, descendants_of
+from kvraft.platforms import require_unix, signals_named
 
 NOT_FOUND, NOT_STARTED = 127, 126
 """A shell's exit statuses for a command that does not exist or cannot be executed."""
 POLL_S = 0.05
 """Interval for checking whether the command's descendants have exited, which no signal reports."""
-TERMINAL_SIGNALS = frozenset({signal.SIGINT, signal.SIGQUIT})
+TERMINAL_SIGNALS = signals_named("SIGINT", "SIGQUIT")
 """Signals that a terminal sends to all processes in its foreground group."""
-COMMAND_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
+COMMAND_SIGNALS = signals_named("SIGUSR1", "SIGUSR2")
 """Signals forwarded only to the command itself, because they would kill its child processes."""
-FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *COMMAND_SIGNALS)
+FORWARDED = (*TERMINAL_SIGNALS, *signals_named("SIGTERM", "SIGHUP"), *COMMAND_SIGNALS)
 
 
 class Child:
@@ -49,6 +50,7 @@ class Child:
         Signal handlers run in this thread. A wakeup pipe interrupts the wait even if another thread
         received the signal, or the signal arrived just before the wait.
         """
+        require_unix()
         reads, writes = os.pipe()
         os.set_blocking(writes, False)
         before = signal.set_wakeup_fd(writes, warn_on_full_buffer=False)
@@ -62,6 +64,7 @@ class Child:
         return status if status >= 0 else 128 - status
 
     def _tell_end(self, pipe: int) -> None:
+        require_unix()
         while True:  # also reap adopted orphans, which would otherwise remain zombies
             pid, status = os.wait()
             if pid == self._process.pid:
@@ -86,13 +89,14 @@ class Child:
         Call this only while another thread is in `wait()`. Orphans that have left the command's
         process group are signalled only if `adopting_orphans()` is active.
         """
+        require_unix()
         known = self._processes()
         self._send_all(signal.SIGTERM, known)
         while (wait_s := min(POLL_S, left_s())) > 0:
             time.sleep(wait_s)
             if not any(each.is_alive() for each in known):  # avoids a full scan of /proc
                 known = self._processes()
-                if not known and not self._may_have_others():
+                if not known and self._process.returncode is not None:
                     break
         self._send_all(signal.SIGKILL, known)
         killed = set(known)
@@ -103,22 +107,9 @@ class Child:
     def _processes(self) -> list[Descendant]:
         return descendants_of(os.getpid(), excluding=self._unrelated)
 
-    def _may_have_others(self) -> bool:
-        """Return whether the command is running. Without /proc, check its whole process group."""
-        if self._process.returncode is None:
-            return True
-        if ARE_VISIBLE or self._group is None:
-            return False
-        try:
-            os.killpg(self._group, 0)
-        except ProcessLookupError:
-            return False
-        except PermissionError:  # another user's process, for example under `sudo`
-            return True
-        return True
-
     def _send_all(self, number: int, others: Sequence[Descendant]) -> None:
         """Signal each process once, starting with the command so that it spawns no new children."""
+        require_unix()
         if self._group is None:
             self._send_to_command(number)
         else:
@@ -137,6 +128,7 @@ class Child:
 
 def _has_terminal() -> bool:
     """Return whether this process has a controlling terminal, even if stdin is redirected."""
+    require_unix()
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError:
@@ -169,6 +161,7 @@ class Signals:
 @contextmanager
 def forwarded_signals() -> Iterator[Signals]:
     """Handle and forward termination signals for the duration of the `with` block."""
+    require_unix()
     signals = Signals()
     # Reset SIGCHLD: if the parent ignored it, the kernel would discard the command's exit status.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -1,13 +1,11 @@
-"""Finds the descendants of a process on Linux. On other systems, none are found."""
+"""Finds the descendants of a process on Linux."""
 
 import os
-import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-ARE_VISIBLE = sys.platform == "linux"
 _PROCESSES = Path("/proc")
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
@@ -60,15 +58,14 @@ def adopting_orphans() -> Iterator[None]:
 
 def _swap_subreaper(flag: int) -> int:
     """Set this process's subreaper flag, if possible, and return its previous value."""
-    if ARE_VISIBLE:
-        with suppress(ImportError):  # Python can be built without ctypes
-            import ctypes  # noqa: PLC0415 - may be missing
+    with suppress(ImportError):  # Python can be built without ctypes
+        import ctypes  # noqa: PLC0415 - may be missing
 
-            prctl, previous = ctypes.CDLL(None).prctl, ctypes.c_int()
-            unused = [ctypes.c_ulong(0)] * 3
-            prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(previous), *unused)
-            prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(flag), *unused)
-            return previous.value
+        prctl, previous = ctypes.CDLL(None).prctl, ctypes.c_int()
+        unused = [ctypes.c_ulong(0)] * 3
+        prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(previous), *unused)
+        prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(flag), *unused)
+        return previous.value
     return 0
 
 

@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.locks.child import forwarded_signals
-from kvraft.cli.locks.supervision import GRACE_S, LOST, SupervisedCommand, grace_period
+from kvraft.cli.locks.supervision import (
+    GRACE_S,
+    LOST,
+    SupervisedCommand,
+    grace_period,
+    require_supervision,
+)
 from kvraft.cli.ui.exit_status import failure, note
 from kvraft.cli.ui.help_pages import Page
 from kvraft.cli.ui.options import Commands, Settings
@@ -102,7 +108,10 @@ def lock(
     The command receives the lock's name in KVRAFT_LOCK and the fencing token in KVRAFT_FENCE. If it
     writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock
     is lost, even if this process was killed or paused.
+
+    Needs Linux. On other systems, the command does not run, and the exit status is 126.
     """
+    require_supervision()
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # avoid duplicate logs
     if settings.timeout is not None and wait is None:
         note("--timeout does not limit the wait for the lock; use --wait")

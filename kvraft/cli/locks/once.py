@@ -16,7 +16,12 @@ import typer
 
 from kvraft.cli.locks.child import forwarded_signals
 from kvraft.cli.locks.lock import NOT_ACQUIRED, TTL_S, Command, Grace, LockPage, Ttl
-from kvraft.cli.locks.supervision import SupervisedCommand, grace_period, not_started
+from kvraft.cli.locks.supervision import (
+    SupervisedCommand,
+    grace_period,
+    not_started,
+    require_supervision,
+)
 from kvraft.cli.ui.exit_status import failure, note
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft_client.errors import LockTimeout
@@ -112,8 +117,9 @@ def once(
     3: a write of the run record was not confirmed. 126, 127: the command could not be started.
 
     As with `kvraft lock`, the command receives KVRAFT_LOCK and KVRAFT_FENCE, and is stopped before
-    the lock can pass to another machine.
+    the lock can pass to another machine. Needs Linux.
     """
+    require_supervision()
     key = _key_of(per, timezone, one)
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # avoid duplicate logs
     _require_executable(command)

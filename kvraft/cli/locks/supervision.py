@@ -10,8 +10,9 @@ import typer
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.locks.descendants import adopting_orphans
-from kvraft.cli.ui.exit_status import note, tell
+from kvraft.cli.ui.exit_status import failure, note, tell
 from kvraft.cli.ui.options import Settings
+from kvraft.platforms import can_find_descendants
 
 if TYPE_CHECKING:
     from kvraft_client import Lease, Lock
@@ -24,6 +25,17 @@ POLL_S = 0.25
 """How often the lease deadline is checked. One long timer would miss time spent in suspend."""
 FIRST_RENEWAL_POLL_S = 0.005
 """Polling interval while the command's start waits for the first lease renewal."""
+
+
+def require_supervision() -> None:
+    """Exit unless this system lets kvraft stop all the processes that a command starts."""
+    if not can_find_descendants():
+        raise failure(
+            "cannot run a command under a lock on this system, because kvraft could not stop the "
+            "command's descendants if the lock were lost: use Linux with /proc, as in WSL or a "
+            "container, or take the lock in Python",
+            NOT_STARTED,
+        )
 
 
 def grace_period(grace: float | None, ttl: float) -> float:

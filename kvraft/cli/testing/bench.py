@@ -186,8 +186,9 @@ def _stopped_by_ctrl_c() -> Iterator[asyncio.Event]:
             os._exit(INTERRUPTED)
         stop.set()
 
-    loop.add_signal_handler(signal.SIGINT, interrupted)
+    # The event loops of Windows have no `add_signal_handler`.
+    before = signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(interrupted))
     try:
         yield stop
     finally:
-        loop.remove_signal_handler(signal.SIGINT)
+        signal.signal(signal.SIGINT, before)

@@ -12,8 +12,7 @@ from kvraft.cli.testing.chaos import NO_VERDICT, STATUS, chaos_module, errors_as
 from kvraft.cli.ui.help_pages import Page
 from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json
-
-STDIN = Path("/dev/stdin")
+from kvraft.formats.text_file import STDIN
 
 
 class Model(StrEnum):

@@ -13,6 +13,7 @@ import typer
 
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
+from kvraft.platforms import END_OF_INPUT
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import NamedValues
 
@@ -268,7 +269,7 @@ def value_of(given: str) -> str | bytes:
         raise typer.BadParameter("only one value can be read from standard input (-)")
     _Read.stream = sys.stdin
     if sys.stdin.isatty():
-        note("type the value, then press Ctrl-D")
+        note(f"type the value, then press {END_OF_INPUT}")
     value = sys.stdin.buffer.read(MESSAGE_MAX_BYTES + 1)
     if len(value) > MESSAGE_MAX_BYTES:
         raise typer.BadParameter(

@@ -24,6 +24,7 @@ def node(monkeypatch, tmp_path):
 
     monkeypatch.setattr(os, "kill", refuse)
     monkeypatch.setattr(local_cluster, "PROCESSES", tmp_path / "proc")
+    (tmp_path / "proc/self").mkdir(parents=True)
     node = describe(tmp_path, 3, None).nodes[0]
     node.directory.mkdir()
     (node.directory / "pid").write_text(f"{PID}\n")

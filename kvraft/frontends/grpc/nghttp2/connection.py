@@ -1,13 +1,12 @@
 """One client connection: moves bytes between its socket and its streams, with back-pressure."""
 
 import asyncio
-import fcntl
-import termios
 from collections import OrderedDict
 from collections.abc import Callable
 from time import monotonic
 from typing import Final, NamedTuple, cast
 
+from kvraft import platforms
 from kvraft.frontends.grpc.nghttp2.calls import Client, Router
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
@@ -420,8 +419,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def _close_when_received(self) -> None:
         """Wait for the last responses to arrive. Input after the close would discard them."""
-        descriptor = self._transport.get_extra_info("socket").fileno()
-        if self._is_full or any(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4))):
+        sock = self._transport.get_extra_info("socket")
+        if self._is_full or platforms.has_unacknowledged_data(sock):
             self._after(ROUND_TRIP_S, self._close_when_received)
         else:
             self._transport.close()
