@@ -85,9 +85,9 @@ def test_the_tests_of_the_client_pass():
     check = "import grpc; print(type(grpc.insecure_channel('127.0.0.1:1')).__module__)"
     assert "opentelemetry" in subprocess.check_output([*INSTRUMENTED, "-c", check], text=True)
 
-    # The instrumentation imports anyio early, which pytest reports if it loads anyio's plugin.
-    plugins = ["-p", "no:cacheprovider", "-p", "no:anyio"]
-    command = [*INSTRUMENTED, "-m", "pytest", "-q", *plugins, *CLIENT_TESTS]
+    # The instrumentation imports anyio before pytest can rewrite the assertions of anyio's plugin.
+    options = ["-p", "no:cacheprovider", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
+    command = [*INSTRUMENTED, "-m", "pytest", "-q", *options, *CLIENT_TESTS]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,7 +1,7 @@
 """The alternative gRPC frontend: grpcio's server. It is slower, and the reference in tests."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any
 
 import grpc
@@ -137,12 +137,26 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
             trailer = tuple(status.trailer)
             await rpc.abort(grpc.StatusCode[status.code.name], status.message, trailer)
 
-    make: Any = grpc.unary_unary_rpc_method_handler
     if method.streams_requests:
-        make = grpc.stream_stream_rpc_method_handler
-    elif method.streams_responses:
-        make = grpc.unary_stream_rpc_method_handler
-    return make(serve)
+        return grpc.stream_stream_rpc_method_handler(_as_generator(serve))
+    if method.streams_responses:
+        return grpc.unary_stream_rpc_method_handler(_as_generator(serve))
+    return grpc.unary_unary_rpc_method_handler(serve)
+
+
+def _as_generator(serve: Callable[[Any, Any], Awaitable[None]]) -> Any:
+    """Wrap a handler that writes its own responses. Interceptors such as OpenTelemetry's expect
+    every streaming handler to be a generator.
+    """
+
+    async def generate(request: Any, rpc: Any) -> AsyncIterator[bytes]:
+        serving = serve(request, rpc)
+        del request  # An aborted call must keep no reference to its request.
+        await serving
+        return
+        yield
+
+    return generate
 
 
 def _credentials(tls: Certificates) -> grpc.ServerCredentials:

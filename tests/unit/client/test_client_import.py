@@ -1,5 +1,6 @@
 """What `import kvraft_client` loads, and says."""
 
+import os
 import subprocess
 import sys
 
@@ -19,6 +20,10 @@ except UserWarning:
 
 def run(program, env=None):
     """Return what a new process prints whose warnings are errors."""
+    env = dict(env or os.environ)
+    # `opentelemetry-instrument` adds a path with which each process imports gRPC at its start.
+    paths = env.get("PYTHONPATH", "").split(os.pathsep)
+    env["PYTHONPATH"] = os.pathsep.join(each for each in paths if "opentelemetry" not in each)
     return subprocess.run(
         [sys.executable, "-W", "error", "-c", program],
         capture_output=True, text=True, timeout=60, check=True, env=env,
