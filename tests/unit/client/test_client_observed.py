@@ -51,4 +51,4 @@ with Client("memory:") as kv:
     assert kv.get("a") == "b"
     assert _telemetry.of_run("a") is _telemetry.UNOBSERVED
 """
-    subprocess.run([sys.executable, "-c", program], check=True)
+    subprocess.run([sys.executable, "-E", "-c", program], check=True)  # -E: no instrumentation
