@@ -12,6 +12,7 @@ from kvraft.api.errors import CallError
 from kvraft.api.passwords import Cost, Passwords, source_of
 from kvraft.core.access_commands import token_digest
 from kvraft.core.commands import Reason
+from kvraft.node.plain_passwords import PlainPasswords
 
 pytestmark = pytest.mark.asyncio
 
@@ -219,3 +220,16 @@ async def test_a_source_is_an_address_or_an_ipv6_network(callers):
     (source,) = set(map(source_of, callers))
 
     assert source not in (source_of(ELSEWHERE), source_of("2001:db8:0:1::1:1"))
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_password_without_tls_is_logged_and_from_afar_raises_a_warning(has_tls, caplog):
+    plain = PlainPasswords(has_tls=has_tls)
+    for caller in ("127.0.0.1:1", "ipv6:%5B::1%5D:2", "::1:3"):
+        plain.on_password(caller)
+    assert list(plain.problems()) == []
+    for caller in (HOME, ELSEWHERE):
+        plain.on_password(caller)
+
+    assert [each.fields["address"] for each in plain.problems()] == ([] if has_tls else [HOME])
+    assert len(caplog.records) == (0 if has_tls else 2)
