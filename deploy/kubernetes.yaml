@@ -128,6 +128,9 @@ spec:
                 kvraft-1.kvraft-peers.$(NAMESPACE).svc:4379,
                 kvraft-2.kvraft-peers.$(NAMESPACE).svc:4379
             - {name: KVRAFT_STATUS_ALL, value: "true"}
+            # Once access control is on, these commands and rollout.sh need a token. A user without roles is enough.
+            - name: KVRAFT_TOKEN
+              valueFrom: {secretKeyRef: {name: kvraft-status, key: token, optional: true}}
           ports:
             - {name: grpc, containerPort: 4379}
             - {name: peer, containerPort: 4380}

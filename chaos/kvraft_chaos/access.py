@@ -1,7 +1,7 @@
-"""Creates clients with the TLS credentials and the cluster name that a cluster requires."""
+"""Creates clients with the credentials and the cluster name that a cluster requires."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import grpc
@@ -10,6 +10,7 @@ import grpc.aio
 from kvraft_chaos.http_channel import HttpNodes
 from kvraft_client import AsyncClient, Client
 from kvraft_client.config import configure
+from kvraft_client.credential import VARIABLES
 
 Credentials = grpc.ChannelCredentials | None
 Options = Sequence[tuple[str, Any]]
@@ -19,8 +20,10 @@ Options = Sequence[tuple[str, Any]]
 class Access:
     """A factory for the clients and gRPC channels of one cluster."""
 
-    given: Mapping[str, Any] = field(default_factory=dict)
-    """Keyword arguments for `Client`: `ca`, `cert`, `key` and `cluster`."""
+    given: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """Keyword arguments for `Client`: `ca`, `cert`, `key`, `cluster` and the credential. The
+    environment's credential is used only if `token` is None.
+    """
     hosts: Mapping[str, str] = field(default_factory=dict)
     """Maps each proxy's address to the host name of the node behind it, for TLS verification."""
     http: bool = False
@@ -28,19 +31,37 @@ class Access:
 
     def client(self, endpoints: str | Sequence[str], **more: Any) -> Client:
         """Create a blocking client."""
-        return Client(endpoints, network=self._dials(grpc), **self.given, **more)
+        return Client(endpoints, network=self._dials(grpc), **self._arguments, **more)
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
         """Create an asyncio client."""
         if self.http:  # HTTP has no sessions, so retries are deduplicated by idempotency key
-            return AsyncClient(endpoints, network=HttpNodes(), sessions=False, **more)
-        return AsyncClient(endpoints, network=self._dials(grpc.aio), **self.given, **more)
+            return AsyncClient(endpoints, network=HttpNodes(), sessions=False, token="", **more)
+        return AsyncClient(endpoints, network=self._dials(grpc.aio), **self._arguments, **more)
 
     def channel(self, address: str, options: Options) -> grpc.Channel:
         """Open a channel to one node."""
-        credentials = configure(address, **self.given).credentials
+        tls = {name: self.given.get(name) for name in ("ca", "cert", "key")}
+        credentials = configure(address, **tls).credentials
         channel: grpc.Channel = self._dials(grpc)(address, credentials, options)
         return channel
+
+    def logged_in(self, endpoints: Sequence[str]) -> "Access":
+        """Return a factory whose credential is a token, which single channels can send too."""
+        with self.client(endpoints) as client:
+            token = client.access.token() or ""
+        kept = {name: value for name, value in self.given.items() if name not in VARIABLES}
+        return replace(self, given={**kept, "token": token})
+
+    @property
+    def metadata(self) -> Sequence[tuple[str, str]]:
+        """The metadata for the calls on a channel."""
+        token = self.given.get("token")
+        return (("authorization", f"Bearer {token}"),) if token else ()
+
+    @property
+    def _arguments(self) -> dict[str, Any]:
+        return {"token": "", **self.given}
 
     def _dials(self, module: Any) -> Callable[[str, Any, Options], Any]:
         """Return a function that opens gRPC channels with `module`, which is `grpc` or
@@ -58,4 +79,4 @@ class Access:
 
 
 PLAIN = Access()
-"""The client factory for a cluster that requires neither TLS nor a cluster name."""
+"""The client factory for a cluster that requires no TLS, credential or cluster name."""

@@ -77,11 +77,11 @@ class CallProxy(grpc.GenericRpcHandler):
         call: Any = self._channel.unary_unary(method)
 
         async def forward(request: bytes, context: Any) -> bytes:
-            timeout = context.time_remaining()
-            copies = [call(request, timeout=timeout)]
+            options = _options_of(context)
+            copies = [call(request, **options)]
             if self._random.random() < self._faults.repeated_requests:
                 self.repeated += 1
-                copies.append(call(request, timeout=timeout))
+                copies.append(call(request, **options))
             first, *_ = await asyncio.gather(*copies, return_exceptions=True)
             if self._random.random() < self._faults.lost_replies:
                 self.lost += 1
@@ -100,7 +100,7 @@ class CallProxy(grpc.GenericRpcHandler):
         call: Any = self._channel.stream_stream(method)
 
         async def forward(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
-            stream = call(requests, timeout=context.time_remaining())
+            stream = call(requests, **_options_of(context))
             try:
                 async for response in stream:
                     yield response
@@ -110,6 +110,12 @@ class CallProxy(grpc.GenericRpcHandler):
                 stream.cancel()
 
         return forward
+
+
+def _options_of(context: Any) -> dict[str, Any]:
+    """Return the deadline and the token of a client's call, for the forwarded call."""
+    token = [each for each in context.invocation_metadata() if each[0] == "authorization"]
+    return {"timeout": context.time_remaining(), "metadata": tuple(map(tuple, token))}
 
 
 async def _pass_on(error: grpc.aio.AioRpcError, context: Any) -> None:

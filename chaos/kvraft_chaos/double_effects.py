@@ -129,7 +129,7 @@ async def audit_endpoints(
             for number, each in enumerate(endpoints)
         ]
         through = ",".join(proxy.endpoint for proxy in proxies)
-        client = AsyncClient(through, timeout=TIMEOUT_S, exactly_once=identities)
+        client = AsyncClient(through, timeout=TIMEOUT_S, exactly_once=identities, token="")
         async with client:
             await _Run(client, audit, bar).run()
         audit.lost_replies = sum(proxy.lost for proxy in proxies)

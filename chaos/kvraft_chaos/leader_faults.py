@@ -205,7 +205,7 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Fault
     stop = asyncio.Event()
 
     async def with_its_own(number: int) -> None:
-        async with AsyncClient(endpoints) as client:
+        async with AsyncClient(endpoints, token="") as client:
             await work(client, number, stop)
 
     async with asyncio.TaskGroup() as group:
@@ -219,7 +219,7 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Fault
 async def undisturbed(cluster: ChaosCluster, work: Naive, workers: int) -> None:
     """Run workers that use no concurrency control, to show that they race even without faults."""
     barrier = asyncio.Barrier(workers)
-    async with AsyncClient(endpoints_of(cluster)) as client:
+    async with AsyncClient(endpoints_of(cluster), token="") as client:
         await asyncio.gather(*(work(client, each, barrier) for each in range(workers)))
 
 

@@ -69,6 +69,7 @@ class NodeClient:
         self.node = node
         self._endpoint = endpoint
         self._channel = access.channel(endpoint, CHANNEL_OPTIONS)
+        self._metadata = access.metadata
 
     def get(self, key: str, timeout_s: float) -> dict[str, Any]:
         """Read a key linearizably, and return its value and revision as a dictionary."""
@@ -110,7 +111,11 @@ class NodeClient:
             method.path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
-        )(iter([lease_pb2.KeepAliveRequest(lease_id=lease_id)]), timeout=timeout_s)
+        )(
+            iter([lease_pb2.KeepAliveRequest(lease_id=lease_id)]),
+            timeout=timeout_s,
+            metadata=self._metadata,
+        )
         try:
             return int(next(call).ttl_ms)
         except grpc.RpcError as error:
@@ -152,7 +157,7 @@ class NodeClient:
             response_deserializer=method.response.FromString,
         )
         try:
-            return call(request, timeout=timeout_s)
+            return call(request, timeout=timeout_s, metadata=self._metadata)
         except grpc.RpcError as error:
             raise self._error(error, method.effect) from error
 
@@ -229,6 +234,12 @@ class ObservedCluster(Target):
         """Set the nodes' direct addresses, which status requests use to bypass the proxies."""
         self._direct = addresses
         self._observers = {name: self.direct(name) for name in addresses}
+
+    def use(self, access: Access) -> None:
+        """Make all later calls, including status requests, with another credential."""
+        self.stop_observing()
+        self.access = access
+        self.observe(self._direct)
 
     def direct(self, name: str) -> NodeClient:
         """Open a new connection to a node that bypasses the proxy."""

@@ -319,6 +319,7 @@ def operated(
     proxies: Proxies, endpoints: Sequence[str], commands: Commands, access: Access
 ) -> Iterator[ExternalCluster]:
     """Create proxies for the nodes at these endpoints, and remove them when the block exits."""
+    access = access.logged_in(endpoints)
     addresses = names_of(endpoints, access)
     cluster = ExternalCluster(proxies, addresses, commands, access)
     try:

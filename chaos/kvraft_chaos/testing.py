@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
 from kvraft import platforms
+from kvraft_chaos.access import Access
 from kvraft_chaos.checkers.linearizability import shortened
 from kvraft_chaos.checkers.model import Model
 from kvraft_chaos.checkers.models import judge, not_compared, not_judged
@@ -25,6 +26,7 @@ from kvraft_chaos.observer import ClusterError
 from kvraft_chaos.proxies import embedded_server
 from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 from kvraft_client import Client, Outcome
+from kvraft_client.credential import VARIABLES
 
 __all__ = ["Call", "Fault", "History", "LocalCluster", "Model", "assert_linearizable"]
 
@@ -517,9 +519,25 @@ class LocalCluster:
         """Create a `Client` for all nodes. The client is closed when the cluster stops.
 
         Args:
-            **options: Keyword arguments for `Client`.
+            **options: Keyword arguments for `Client`. Without a credential among them, the client
+                has the token from `enable_access`, or none.
         """
+        if options.keys().isdisjoint(VARIABLES):
+            options["token"] = self._nodes.access.given.get("token", "")
         return self._stack.enter_context(Client(self.endpoints, **options))
+
+    def enable_access(self) -> str:
+        """Create the user `admin`, switch access control on, and return that user's token.
+
+        The cluster's own methods use the token from then on. Repeating the call has no effect.
+        """
+        if not self._nodes.access.given:
+            with Client(self.endpoints, token="", timeout=LEADER_SECONDS) as kv:
+                kv.access.add_user("admin", roles="admin")
+                self._nodes.use(Access({"token": kv.access.create_token("admin").secret}))
+            with self._nodes.access.client(self.endpoints, timeout=LEADER_SECONDS) as kv:
+                kv.access.set_mode("on")
+        return str(self._nodes.access.given["token"])
 
     def log(self, name: str) -> str:
         """Return the text that a node has logged so far.

@@ -54,7 +54,7 @@ class Environment:
 
     def client(self, *, timeout: float = 5.0) -> Client:
         """Create a client that connects to all nodes, as an application would."""
-        return Client(self.endpoints, timeout=timeout)
+        return Client(self.endpoints, timeout=timeout, token="")
 
     def leader(self) -> str:
         """Wait for a leader and return its name."""

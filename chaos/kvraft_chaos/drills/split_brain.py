@@ -83,9 +83,9 @@ def _sides(environment: Environment) -> Iterator[_Sides]:
     west_endpoints = ",".join(environment.cluster.endpoint(name) for name in others)
     with (
         Client(
-            environment.cluster.endpoint(leader), timeout=EAST_TIMEOUT_S, sessions=False
+            environment.cluster.endpoint(leader), timeout=EAST_TIMEOUT_S, sessions=False, token=""
         ) as east,
-        Client(west_endpoints, sessions=False) as west,
+        Client(west_endpoints, sessions=False, token="") as west,
     ):
         yield _Sides(leader, east, west)
 

@@ -14,7 +14,7 @@ from kvraft_client import Client, Fence, KvraftError
 
 def main() -> None:
     """Execute commands until the input ends."""
-    with Client(sys.argv[1]) as kv:
+    with Client(sys.argv[1], token="") as kv:
         fence: Fence | None = None
         for line in sys.stdin:
             command = json.loads(line)

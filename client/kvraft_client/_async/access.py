@@ -1,6 +1,7 @@
 """The administration of users, roles, tokens, quotas and the access mode."""
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
+from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
@@ -204,6 +205,9 @@ class AsyncAccessControl:
         request = access_pb2.UpdateRoleRequest(
             name=name, add_grants=grant_protos(grant), remove_grants=grant_protos(revoke)
         )
+        if request.remove_grants:  # The store rejects a removal only if nothing at all matches.
+            for role in (it for it in await self.roles(timeout=timeout) if it.name == name):
+                _require_grants(role, map(grant_from, request.remove_grants))
         await self._mutations.send(rpc.UPDATE_ROLE, request, timeout=timeout)
 
     async def remove_role(self, name: str, *, timeout: float | None = None) -> None:
@@ -400,6 +404,16 @@ class AsyncAccessControl:
         for each in self._caller.addresses:
             if problem := self._caller.config.cleartext_problem(each, secret):
                 raise InvalidRequest(problem)
+
+
+def _require_grants(role: Role, grants: Iterable[Grant]) -> None:
+    if lacking := [str(each) for each in grants if each not in role.grants]:
+        raise InvalidRequest(
+            f"nothing was revoked, because the role {role.name!r} has no grant "
+            f"{' or '.join(lacking)}: name one of its grants ({', '.join(map(str, role.grants))}), "
+            "or set the whole role again",
+            reason="PERMISSION_NOT_GRANTED",
+        )
 
 
 def _lifetime_ms(ttl: float | None) -> int | None:

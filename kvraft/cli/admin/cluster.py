@@ -18,6 +18,7 @@ from kvraft.cli.admin.local_cluster import (
     dir_option,
 )
 from kvraft.cli.ui.arguments import names_in, path_of
+from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json, print_table, spinner
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
@@ -143,7 +144,10 @@ def _existing(directory: Path) -> LocalCluster:
 def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
     from kvraft.cli.admin.readiness import statuses  # noqa: PLC0415 - loads the client
 
-    return list(map(_row, cluster.nodes, statuses(cluster)))
+    found = statuses(cluster)
+    if any(each.access_denied for each in found):
+        note("access control is on: set $KVRAFT_TOKEN to see the nodes' roles and indexes")
+    return list(map(_row, cluster.nodes, found))
 
 
 def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:

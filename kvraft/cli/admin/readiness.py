@@ -27,6 +27,9 @@ from kvraft_client import Client, KvraftError, NodeStatus
 START_WAIT_S = 30.0
 """Startup fails if no node makes progress for this long. Loading much data can take minutes."""
 PROBE_S = 1.0
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+SERVING = b"\x08\x01"
+"""The encoded response to the health check of a voter that has a quorum."""
 STEPS = {"busy": 1.0, "received": 1 << 20}
 """A starting node is considered to make progress if it uses another second of CPU time, or receives
 another MiB from its peers. Heartbeats alone amount to less. A growing log index is progress too.
@@ -68,6 +71,11 @@ def wait_until_ready(
 
 
 def statuses(cluster: LocalCluster) -> list[NodeStatus]:
+    """Return the nodes' statuses. The shell's credential is sent only if a node demands one."""
+    with Client(cluster.endpoints, token="") as client:
+        found = client.status(timeout=PROBE_S)
+    if not any(each.access_denied for each in found):
+        return found
     with Client(cluster.endpoints) as client:
         return client.status(timeout=PROBE_S)
 
@@ -77,7 +85,7 @@ def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
     is_empty = any(each.code == Code.DIRECTORY_EMPTY.name for each in answer.warnings)
     if is_empty and len(cluster.nodes) == 1:
         # After a failure, the next poll tries again or reports the node's last log line.
-        with Client(cluster.endpoints) as client, suppress(KvraftError):
+        with Client(cluster.endpoints, token="") as client, suppress(KvraftError):
             client.begin_cluster(timeout=PROBE_S)
 
 
@@ -94,20 +102,34 @@ def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
 
 
 def _is_ready(answer: NodeStatus) -> bool:
-    return answer.quorum_reachable and answer.cluster_id != 0
+    if not answer.access_denied:
+        return answer.quorum_reachable and answer.cluster_id != 0
+    # The health check needs no credential.
+    with _channel(answer.endpoint) as channel, suppress(grpc.RpcError):
+        return bool(channel.unary_unary(HEALTH_CHECK)(b"", timeout=PROBE_S) == SERVING)
+    return False
+
+
+def _channel(endpoint: str) -> grpc.Channel:
+    return grpc.insecure_channel(endpoint, (("grpc.enable_http_proxy", 0),))
 
 
 def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
-    """Return the data directory ID that the cluster has recorded for each member, or None."""
+    """Return the data directory ID that the cluster has recorded for each member, or None.
+
+    The result is empty if access control hides the members.
+    """
     for node in members:
-        with grpc.insecure_channel(node.endpoint, (("grpc.enable_http_proxy", 0),)) as channel:
+        with _channel(node.endpoint) as channel:
             kv = kv_pb2_grpc.KVServiceStub(channel)
             cluster = cluster_pb2_grpc.ClusterServiceStub(channel)
             try:
                 # A linearizable read ensures that this node's member list is up to date.
                 kv.Get(kv_pb2.GetRequest(key=b"kvraft/ready"), timeout=PROBE_S)
                 known = cluster.Members(cluster_pb2.MembersRequest(), timeout=PROBE_S)
-            except grpc.RpcError:
+            except grpc.RpcError as error:
+                if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+                    return {}
                 continue
             return {member.name: member.disk_id for member in known.members}
     return None

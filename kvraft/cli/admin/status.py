@@ -19,7 +19,7 @@ from kvraft_client.values import NodeStatus
 
 COLUMNS = (
     "name", "endpoint", "role", "term", "commit", "revision", "keys", "store", "disk free",
-    "TLS until", "note",
+    "TLS until", "access", "note",
 )  # fmt: skip
 """Columns of the status table, chosen to fit into 100 characters. `-o json` prints all fields."""
 LEFT_OUT = ("commit", "revision", "term", "keys")
@@ -44,7 +44,8 @@ def status(
     """Show each node's role, log position, free space and warnings.
 
     The column `store` shows how full the store is, by its size limit or by the memory of the
-    smallest voter, whichever is closer to being exhausted.
+    smallest voter, whichever is closer to being exhausted. The column `access` shows the access
+    mode, and is left out while access control is off.
 
     `-o json` prints {"nodes": [...]}. Each of a node's `warnings` has a `code` for scripts; an
     unreachable node has an `error` instead. Exit status 1 if no node responds.
@@ -81,6 +82,8 @@ def _other_endpoints(settings: Settings, nodes: Sequence[NodeStatus]) -> list[st
 
 def require_answer(nodes: Sequence[NodeStatus]) -> None:
     if all(node.error is not None for node in nodes):
+        if denied := next((node.error for node in nodes if node.access_denied), None):
+            raise failure(f"error: {denied} (set $KVRAFT_TOKEN, or give --token-file or --user)")
         absence = absence_of(",".join(node.endpoint for node in nodes))
         raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
 
@@ -179,6 +182,7 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
         "voters": list(node.voters),
         "learners": list(node.learners),
         "is_learner": node.name in node.learners,
+        "access_mode": node.access_mode,
         "version": node.version,
         "command_version": node.command_version,
         "upgrade_waits_for": list(node.upgrade_waits_for),
@@ -214,7 +218,8 @@ def print_nodes(nodes: Sequence[NodeStatus]) -> None:
 
 def _node_row(node: NodeStatus) -> Sequence[Any]:
     if node.error is not None:
-        return (node.name, node.endpoint, "no answer", *(None,) * (len(COLUMNS) - 3))
+        state = "refused" if node.access_denied else "no answer"
+        return (node.name, node.endpoint, state, *(None,) * (len(COLUMNS) - 3))
     free, expiry = node.disk_free_bytes, node.certificate_end_s
     return (
         node.name,
@@ -227,6 +232,7 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
         _store_cell(node),
         None if free is None else f"{free / (1 << 30):.1f} GiB",
         None if expiry is None else str(datetime.fromtimestamp(expiry, UTC).date()),
+        None if node.access_mode == "off" else node.access_mode,
         _note_cell(node),
     )
 

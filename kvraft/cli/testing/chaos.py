@@ -247,6 +247,7 @@ def _run(
     with chaos_module("machine").signals_noted() as stop:
         if endpoints is None:
             given = {"on": on, "ca": settings.ca, "cert": settings.cert, "key": settings.key}
+            given |= {"token-file": settings.token_file, "user": settings.user}
             for name, value in {**given, "cluster": settings.cluster}.items():
                 if value:
                     raise chaos_module("run.directory").RunError(f"--{name} needs --endpoints")
@@ -254,7 +255,7 @@ def _run(
             directory = session.run(plan, path(plan), stop, view(plan))
         else:
             commands = chaos_module("operated").Commands(on)
-            access = chaos_module("access").Access(settings.access)
+            access = chaos_module("access").Access({**settings.access, **settings.credential})
             with session.opened(_parsed(endpoints), commands, access) as cluster:
                 there = replace(asked, names=cluster.names, possible=cluster.possible())
                 plan = there.plan_asked()

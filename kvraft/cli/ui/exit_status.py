@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""
+_TOKEN = re.compile(r"kvr_[\w-]{32,}")
+"""Matches a token that was given by mistake in place of an argument, and that an error repeats."""
 
 
 def exit_status(run: Callable[[], Any]) -> int:
@@ -51,7 +53,7 @@ def exit_status(run: Callable[[], Any]) -> int:
 def tell(text: str) -> None:
     """Print one line on stderr, such as a progress report or an error."""
     try:
-        typer.echo("kvraft: " + printable(text), err=True)
+        typer.echo("kvraft: " + _TOKEN.sub("(a token)", printable(text)), err=True)
     except OSError:  # stderr is unusable, but the exit status still reports any error
         _print_no_more()
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvraft.cli.ui.credentials import credential_arguments, credential_variables
 from kvraft.cli.ui.exit_status import interrupted, note, noting
 from kvraft.cli.ui.help_pages import EVERYWHERE, Group, Page
 from kvraft.cli.ui.reachability import (
@@ -60,6 +61,32 @@ _output = functools.partial(
     case_sensitive=False,
 )
 AsJson = Annotated[bool, typer.Option("--json", help="The same as -o json.", hidden=True)]
+TokenFile = Annotated[
+    str | None,
+    _shared(
+        "File with a token. Default: $KVRAFT_TOKEN_FILE, or the token in $KVRAFT_TOKEN.", "FILE"
+    ),
+]
+User = Annotated[
+    str | None,
+    _shared(
+        "Log in as this user. The password comes from --password-file, $KVRAFT_PASSWORD or a "
+        "prompt. Default: $KVRAFT_USER.",
+        "NAME",
+    ),
+]
+PasswordFile = Annotated[
+    str | None, _shared("File with the user's password. Default: $KVRAFT_PASSWORD_FILE.", "FILE")
+]
+AllowCleartext = Annotated[
+    bool,
+    _shared(
+        "Send the token or the password to other machines even without TLS. Default: "
+        "$KVRAFT_ALLOW_CLEARTEXT.",
+        "",
+        "--allow-cleartext",
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +102,10 @@ class Settings:
     cluster: str | None = None
     fails_fast: bool | None = None
     """Whether to fail immediately if no node is listening."""
+    token_file: str | None = None
+    user: str | None = None
+    password_file: str | None = None
+    allow_cleartext: bool | None = None
 
     @property
     def as_json(self) -> bool:
@@ -88,15 +119,22 @@ class Settings:
             "endpoints": None if endpoints == DEFAULT_ENDPOINTS else endpoints,
             "cluster": cluster_of(self.cluster),
             **self._tls_files(),
+            "token-file": self.token_file,
+            "user": self.user,
+            "password-file": self.password_file,
         }
-        return "".join(f" --{name} {shlex.quote(value)}" for name, value in given.items() if value)
+        words = [f" --{name} {shlex.quote(value)}" for name, value in given.items() if value]
+        return "".join(words) + (" --allow-cleartext" if self.allow_cleartext else "")
 
     @property
     def variables(self) -> dict[str, str]:
         """The given options as environment variables, for a child process."""
         given = {ENDPOINTS_VARIABLE: self.endpoints, CLUSTER_VARIABLE: self.cluster}
         given |= {variable: getattr(self, name) for name, variable in TLS_VARIABLES.items()}
-        return {name: value for name, value in given.items() if value is not None}
+        given["KVRAFT_ALLOW_CLEARTEXT"] = "true" if self.allow_cleartext else None
+        credential = credential_arguments(self.token_file, self.user, self.password_file)
+        options = {name: value for name, value in given.items() if value is not None}
+        return options | credential_variables(credential)
 
     def client(self) -> "AbstractContextManager[Client]":
         """Create a client for a `with` block, or raise NoEndpointReachable."""
@@ -136,12 +174,18 @@ class Settings:
                 "command, set KVRAFT_TLS_CA"
             )
         timeout = DEFAULT_TIMEOUT_S if self.timeout is None else self.timeout
-        return {"timeout": timeout, **self.access}
+        return {"timeout": timeout, **self.access, **self.credential}
 
     @property
     def access(self) -> dict[str, str | None]:
         """The cluster name and TLS files, as keyword arguments for `Client`."""
         return {"cluster": cluster_of(self.cluster), **self._tls_files()}
+
+    @property
+    def credential(self) -> dict[str, Any]:
+        """The credential, as keyword arguments for `Client`. This may prompt for a password."""
+        given = credential_arguments(self.token_file, self.user, self.password_file)
+        return {**given, "allow_cleartext": self.allow_cleartext}
 
     def _tls_files(self) -> dict[str, str | None]:
         return {
@@ -241,10 +285,15 @@ def shared(
             "PEM file with this client's private key. Default: $KVRAFT_TLS_KEY.", "FILE", "--key"
         ),
     ] = None,
+    token_file: TokenFile = None,
+    user: User = None,
+    password_file: PasswordFile = None,
+    allow_cleartext: AllowCleartext = False,
 ) -> Settings:
     """Collect the shared options. This signature also declares them for typer."""
     form = Format.JSON if as_json else output
-    return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster)
+    credential = (token_file, user, password_file, allow_cleartext or None)
+    return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster, None, *credential)
 
 
 _Run = Callable[..., None]
@@ -257,7 +306,9 @@ _REPORTING = [
         ("as_json", False, AsJson),
     )
 ]
-_ACCESS = [each for each in _SHARED if each.name in ("cluster", "ca", "cert", "tls_key")]
+_ACCESS = [
+    each for each in _SHARED if each.name not in ("endpoints", "output", "as_json", "timeout")
+]
 _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 
 
@@ -287,7 +338,8 @@ class Commands(typer.Typer):
     ) -> _Decorator:
         """Register a command that needs no cluster connection, but supports `-o json`.
 
-        With `may_reach`, the command also receives the cluster name and TLS options as `settings`.
+        With `may_reach`, the command also receives the cluster name, the TLS options and the
+        credential as `settings`.
         """
         register = self.local_command(name, example, cls)
         return lambda run: register(_with_output(run, may_reach=may_reach))

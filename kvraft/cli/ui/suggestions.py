@@ -6,7 +6,7 @@ from kvraft.cli.ui.reachability import is_operated
 
 _TABLE = {
     # Maps command names of other tools to kvraft commands, which are suggested in this order.
-    "set write create add new put": ("put", "set", "grant", "save", "add"),
+    "set write create add new put": ("put", "set", "grant", "save", "add", "create"),
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
     "read cat exists": ("get",),
@@ -29,6 +29,13 @@ _TABLE = {
     "export": ("kvraft list -o json",),
     "backup": ("save", "kvraft snapshot save"),
     "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
+    "auth acl": ("access",),
+    "enable": ("on",),
+    "disable": ("off",),
+    "password": ("passwd",),
+    "whoami": ("kvraft access whoami",),
+    "grant-role grant-permission": ("grant",),
+    "revoke-role revoke-permission": ("revoke",),
     "help": ("kvraft --help",),
     "version": ("kvraft --version",),
     # Option names of other tools, and parameter names of the Python client.
@@ -38,6 +45,9 @@ _TABLE = {
     "--ex --expire": ("--ttl SECONDS",),
     "--nx --if-absent": ("kvraft cas KEY VALUE --expect-absent",),
     "--print-value-only --value-only": ("kvraft get KEY --raw",),
+    "--token --auth-token --auth-jwt-token": ("--token-file FILE",),
+    "--password --pass": ("--password-file FILE",),
+    "--username -u": ("--user NAME",),
     "--cacert --ca-file --certificate-authority": ("--ca FILE",),
     "--cert-file --client-cert --client-certificate": ("--cert FILE",),
     "--key-file --client-key --private-key": ("--key FILE",),

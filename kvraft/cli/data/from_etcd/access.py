@@ -3,7 +3,7 @@
 import os
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from getpass import getpass
 
 import grpc
@@ -33,7 +33,7 @@ class Access:
     endpoints: Sequence[str]
     credentials: grpc.ChannelCredentials | None = None
     login: Login | None = None
-    metadata: Sequence[tuple[str, str]] = ()
+    metadata: Sequence[tuple[str, str]] = field(default=(), repr=False)
 
 
 def kvraft_access(settings: Settings) -> Access:
@@ -46,6 +46,9 @@ def kvraft_access(settings: Settings) -> Access:
         cluster=given["cluster"],
     )
     metadata = [("kvraft-cluster", config.cluster)] if config.cluster else []
+    with replace(settings, fails_fast=False).client() as kv:
+        if token := kv.access.token():
+            metadata.append(("authorization", f"Bearer {token}"))
     return Access("kvraft", config.endpoints, config.credentials, metadata=metadata)
 
 

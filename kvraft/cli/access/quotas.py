@@ -1,0 +1,94 @@
+"""`kvraft quota set|list|remove`."""
+
+import re
+from dataclasses import asdict
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import bytes_of, note_of_all_keys, prefix_of
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
+from kvraft.formats.printable import printable
+from kvraft_client.access import Quota
+
+UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+
+app = Commands(name="quota", help="Manage quotas: limits on the keys and bytes under a prefix.")
+
+Prefix = Annotated[
+    str, typer.Argument(help='The key prefix; "" selects all keys.', metavar="PREFIX")
+]
+
+
+@app.client_command("set", "kvraft quota set item/ --keys 100000 --bytes 64MiB")
+def set_quota(
+    settings: Settings,
+    prefix: Prefix,
+    *,
+    keys: Annotated[
+        int | None, typer.Option(help="Maximum number of keys.", metavar="N", min=0, max=INT64_MAX)
+    ] = None,
+    size: Annotated[
+        str | None,
+        typer.Option(
+            "--bytes",
+            help="Maximum total size of the keys and values, in bytes, KiB, MiB or GiB.",
+            metavar="SIZE",
+        ),
+    ] = None,
+) -> None:
+    """Limit the keys under a prefix, for all users and in every access mode.
+
+    The quota replaces any earlier quota of that prefix. A write that would raise the usage above a
+    limit is refused; deleting is always possible.
+    """
+    if keys is None and size is None:
+        raise typer.BadParameter("give --keys or --bytes")
+    max_bytes = None if size is None else _bytes(size)
+    with settings.client() as kv:
+        kv.access.set_quota(bytes_of(prefix_of(prefix)), max_keys=keys, max_bytes=max_bytes)
+    print_done(settings, "quota set", {"done": "set"})
+    note_of_all_keys(prefix_of(prefix))
+
+
+@app.client_command("list", "kvraft quota list -o json")
+def list_quotas(settings: Settings) -> None:
+    """List all quotas with their usage; `-o json` prints {"quotas": [...]}."""
+    with settings.client() as kv:
+        found = kv.access.quotas()
+    if settings.as_json:
+        print_json({"quotas": [_quota_json(each) for each in found]})
+        return
+    rows = (
+        (
+            f"{printable(it.prefix)}*",
+            it.used_keys,
+            it.max_keys,
+            f"{it.used_bytes} so far" if it.counting else it.used_bytes,
+            it.max_bytes,
+        )
+        for it in found
+    )
+    print_table(("of", "keys", "max keys", "bytes", "max bytes"), rows)
+
+
+@app.client_command("remove", "kvraft quota remove item/")
+def remove_quota(settings: Settings, prefix: Prefix) -> None:
+    """Remove the quota of a prefix. Succeeds even if there is none."""
+    with settings.client() as kv:
+        known = {each.prefix for each in kv.access.quotas()}
+        name = bytes_of(prefix if bytes_of(prefix) in known else prefix_of(prefix))
+        kv.access.remove_quota(name)
+    print_removed(settings, f"quota of {printable(name)}*", existed=name in known)
+
+
+def _bytes(text: str) -> int:
+    if (found := re.fullmatch(r"([0-9]{1,19}) ?(KiB|MiB|GiB|)", text)) is None:
+        raise typer.BadParameter("--bytes must be a whole number, optionally with KiB, MiB or GiB")
+    return int(found[1]) * UNITS[found[2]]
+
+
+def _quota_json(quota: Quota) -> dict[str, Any]:
+    figures = {name: value for name, value in asdict(quota).items() if name != "prefix"}
+    return {**bytes_json("prefix", quota.prefix), **figures}

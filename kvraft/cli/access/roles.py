@@ -1,0 +1,114 @@
+"""`kvraft role set|list|grant|revoke|remove`."""
+
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.exit_status import failure
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
+from kvraft.formats.printable import printable
+from kvraft_client.access import RANGED_VERBS, Grant, Role
+
+app = Commands(name="role", help="Manage roles: named sets of rights to keys and locks.")
+
+Name = Annotated[str, typer.Argument(help="The role's name.", metavar="NAME")]
+Grants = Annotated[
+    list[str],
+    typer.Argument(
+        help="Verbs and their target in one argument, such as 'read,write item/'. See `kvraft role "
+        "set --help`.",
+        metavar="GRANT",
+    ),
+]
+
+
+@app.client_command("set", "kvraft role set billing 'read,write item/' 'lock jobs/billing/'")
+def set_role(settings: Settings, name: Name, grants: Grants) -> None:
+    """Create a role, or replace all of its grants.
+
+    The verbs are `read` and `write` for keys, `lock` for lock names, and `see` for names in
+    listings. `write` does not include `read`. The verbs `operate` (leadership and members) and
+    `admin` (everything) take no target.
+
+    A target that ends in / or * is a prefix, so * alone is everything. Any other word is one key or
+    lock name. The explicit forms are `key K`, `prefix P`, and `from START to END`, which excludes
+    END.
+    """
+    parsed = _parsed(grants)
+    with settings.client() as kv:
+        kv.access.set_role(name, parsed)
+    _print_change(settings, f"role {name} set to", "set", parsed)
+
+
+@app.client_command("list", "kvraft role list -o json")
+def list_roles(
+    settings: Settings,
+    name: Annotated[str | None, typer.Argument(help="Show only this role.", metavar="NAME")] = None,
+) -> None:
+    """List the roles with their grants; `-o json` prints {"roles": [...]}."""
+    with settings.client() as kv:
+        found = [each for each in kv.access.roles() if name in (None, each.name)]
+    if name is not None and not found:
+        raise failure(f"error: there is no role {name}")
+    if settings.as_json:
+        print_json({"roles": [role_json(each) for each in found]})
+        return
+    rows = (
+        (printable(it.name), "\n".join(map(str, it.grants)), "built in" if it.built_in else None)
+        for it in found
+    )
+    print_table(("name", "grants", "note"), rows)
+
+
+@app.client_command("grant", "kvraft role grant billing 'read price/'")
+def grant(settings: Settings, name: Name, grants: Grants) -> None:
+    """Add grants to a role."""
+    parsed = _parsed(grants)
+    with settings.client() as kv:
+        kv.access.update_role(name, grant=parsed)
+    _print_change(settings, f"role {name} has gained", "granted", parsed)
+
+
+@app.client_command("revoke", "kvraft role revoke billing 'read price/'")
+def revoke(settings: Settings, name: Name, grants: Grants) -> None:
+    """Remove grants from a role. Watches that lose their right end at once.
+
+    Give each grant as `kvraft role list` shows it. To narrow a grant, use `kvraft role set`.
+    """
+    parsed = _parsed(grants)
+    with settings.client() as kv:
+        kv.access.update_role(name, revoke=parsed)
+    _print_change(settings, f"role {name} has lost", "revoked", parsed)
+
+
+@app.client_command("remove", "kvraft role remove billing")
+def remove_role(settings: Settings, name: Name) -> None:
+    """Remove a role, also from the users that have it."""
+    with settings.client() as kv:
+        kv.access.remove_role(name)
+    print_done(settings, f"role {name} removed", {"done": "removed"})
+
+
+def grant_json(given: Grant) -> dict[str, Any]:
+    """Return a grant's text form, its verb, and its range, whose `end` is null without a bound."""
+    fields: dict[str, Any] = {"text": str(given), "verb": given.verb}
+    if given.verb in RANGED_VERBS:
+        fields |= bytes_json("start", given.start)
+        fields |= {"end": None} if given.end is None else bytes_json("end", given.end)
+    return fields
+
+
+def role_json(role: Role) -> dict[str, Any]:
+    grants = [grant_json(each) for each in role.grants]
+    return {"name": role.name, "grants": grants, "built_in": role.built_in}
+
+
+def _parsed(texts: list[str]) -> list[Grant]:
+    return [each for text in texts for each in Grant.parse(text)]
+
+
+def _print_change(settings: Settings, start: str, done: str, grants: list[Grant]) -> None:
+    """Repeat the grants in their normal form, which shows whether a target is a prefix."""
+    answer = {"done": done, "grants": [grant_json(each) for each in grants]}
+    print_done(settings, f"{start}: {', '.join(map(str, grants))}", answer)

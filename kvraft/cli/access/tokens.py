@@ -1,0 +1,158 @@
+"""`kvraft token create|list|revoke`."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated, Any, TextIO
+
+import typer
+
+from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import print_done, print_json, print_table
+from kvraft.formats.printable import printable
+from kvraft_client.access import Token
+
+UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+
+app = Commands(name="token", help="Manage the tokens with which clients identify themselves.")
+
+
+@app.client_command("create", "kvraft token create billing --ttl 90d --file billing.token")
+def create_token(
+    settings: Settings,
+    name: Annotated[str, typer.Argument(help="The user's name.", metavar="USER")],
+    *,
+    ttl: Annotated[
+        str | None,
+        typer.Option(
+            help="Lifetime in seconds, or with a unit: 30m, 12h, 90d. Default: unlimited.",
+            metavar="TIME",
+        ),
+    ] = None,
+    label: Annotated[
+        str, typer.Option(help="A note that says where the token is used.", metavar="TEXT")
+    ] = "",
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--file",
+            help="Write the token to this new file, which only you can read, instead of stdout.",
+            metavar="FILE",
+            parser=path_of,
+        ),
+    ] = None,
+) -> None:
+    """Create a token for a user, and print it. The token cannot be shown again.
+
+    Clients take the token from $KVRAFT_TOKEN, or from a file that $KVRAFT_TOKEN_FILE names.
+    `-o json` prints {"id": ..., "token": ..., "expires": ...}.
+    """
+    seconds = None if ttl is None else _seconds(ttl)
+    with _new_file(file) as opened, settings.client() as kv:
+        made = kv.access.create_token(name, ttl=seconds, label=label)
+        if opened is not None:
+            opened.write(f"{made.secret}\n")
+    expiry = "never expires" if made.expires is None else f"expires at {_time(made.expires)}"
+    done = f"token {made.id} of {name} {expiry}"
+    answer = {"id": made.id, "expires": _time(made.expires)}
+    if file is not None:
+        print_done(settings, f"{done}; it is in {file}", {**answer, "file": str(file)})
+    elif settings.as_json:
+        print_json({**answer, "token": made.secret})
+    else:
+        tell(f"{done}; it cannot be shown again")
+        typer.echo(made.secret)
+
+
+@app.client_command("list", "kvraft token list billing")
+def list_tokens(
+    settings: Settings,
+    name: Annotated[
+        str | None, typer.Argument(help="List only this user's tokens.", metavar="USER")
+    ] = None,
+) -> None:
+    """List tokens without their secrets; `-o json` prints {"tokens": [...]}."""
+    with settings.client() as kv:
+        users = [each for each in kv.access.users() if name in (None, each.name)]
+    if name is not None and not users:
+        raise failure(f"error: there is no user {name}")
+    rows = [{"user": user.name, **token_json(each)} for user in users for each in user.tokens]
+    if settings.as_json:
+        print_json({"tokens": rows})
+        return
+    print_table(
+        ("id", "user", "label", "created", "expires"),
+        (
+            (it["id"], printable(it["user"]), printable(it["label"]), it["created"], _expiry(it))
+            for it in rows
+        ),
+    )
+
+
+@app.client_command("revoke", "kvraft token revoke 7")
+def revoke_token(
+    settings: Settings,
+    token_id: Annotated[
+        str,
+        typer.Argument(
+            help="The token's ID, from `kvraft token list` or `kvraft access whoami`.", metavar="ID"
+        ),
+    ],
+) -> None:
+    """Revoke a token. Watches that use the token end at once."""
+    if not re.fullmatch("[0-9]{1,18}", token_id):
+        raise typer.BadParameter(
+            "give the token's ID, not the token: `kvraft access whoami` shows the ID of the token "
+            "in $KVRAFT_TOKEN"
+        )
+    with settings.client() as kv:
+        kv.access.revoke_token(int(token_id))
+    print_done(settings, f"token {token_id} revoked", {"done": "revoked"})
+
+
+def token_json(token: Token) -> dict[str, Any]:
+    return {
+        "id": token.id,
+        "label": token.label,
+        "created": _time(token.created),
+        "expires": _time(token.expires),
+        "expired": token.expires is not None and token.expires <= datetime.now(UTC),
+    }
+
+
+def _expiry(row: dict[str, Any]) -> str:
+    return "expired" if row["expired"] else row["expires"] or "never"
+
+
+def _time(at: datetime | None) -> str | None:
+    return None if at is None else at.strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _seconds(text: str) -> float:
+    if (found := re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhd]?)", text)) is None:
+        raise typer.BadParameter("--ttl must be a number of seconds, or a time such as 12h or 90d")
+    return float(found[1]) * UNITS_S[found[2]]
+
+
+@contextmanager
+def _new_file(path: Path | None) -> Iterator[TextIO | None]:
+    """Create a private file before the token exists, and remove the file if the block fails."""
+    if path is None:
+        yield None
+        return
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except OSError as error:
+        text = f"error: no token was created, because {path} cannot be created: {error.strerror}"
+        raise failure(text) from error
+    try:
+        with os.fdopen(descriptor, "w", encoding="ascii") as opened:
+            yield opened
+    except BaseException:
+        path.unlink()
+        raise

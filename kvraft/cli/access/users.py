@@ -1,0 +1,179 @@
+"""`kvraft user add|list|grant|revoke|passwd|disable|enable|remove`."""
+
+import sys
+from getpass import getpass
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.access.tokens import token_json
+from kvraft.cli.ui.exit_status import failure
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import print_done, print_json, print_table
+from kvraft.formats.printable import printable
+from kvraft_client.access import User
+from kvraft_client.credential import read_secret
+
+app = Commands(name="user", help="Manage users, with their roles, passwords and certificate names.")
+
+Name = Annotated[str, typer.Argument(help="The user's name.", metavar="NAME")]
+Roles = Annotated[list[str] | None, typer.Argument(help="The roles' names.", metavar="ROLE")]
+Certificates = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--certificate",
+        help="A URI, DNS name or common name by which a client certificate identifies the user. "
+        "May be repeated.",
+        metavar="NAME",
+    ),
+]
+
+
+@app.client_command("add", "kvraft user add billing --role billing")
+def add_user(
+    settings: Settings,
+    name: Name,
+    *,
+    roles: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--role",
+            help="A role of the user, such as admin, operator or viewer. May be repeated.",
+            metavar="ROLE",
+        ),
+    ] = None,
+    certificates: Certificates = None,
+) -> None:
+    """Create a user.
+
+    The user needs a credential: --certificate, `kvraft token create` or `kvraft user passwd`.
+    """
+    if ":" in name:
+        raise typer.BadParameter(
+            "the name must not contain a colon: set the password with `kvraft user passwd`"
+        )
+    with settings.client() as kv:
+        kv.access.add_user(name, roles=roles or (), certificate_names=certificates or ())
+    print_done(settings, f"user {name} added", {"done": "added"})
+
+
+@app.client_command("list", "kvraft user list -o json")
+def list_users(
+    settings: Settings,
+    name: Annotated[str | None, typer.Argument(help="Show only this user.", metavar="NAME")] = None,
+) -> None:
+    """List the users with their roles and credentials; `-o json` prints {"users": [...]}."""
+    with settings.client() as kv:
+        found = [each for each in kv.access.users() if name in (None, each.name)]
+    if name is not None and not found:
+        raise failure(f"error: there is no user {name}")
+    if settings.as_json:
+        print_json({"users": [_user_json(each) for each in found]})
+    else:
+        columns = ("name", "state", "roles", "certificates", "password", "tokens")
+        print_table(columns, map(_user_row, found))
+
+
+@app.client_command("grant", "kvraft user grant billing viewer")
+def grant(
+    settings: Settings, name: Name, roles: Roles = None, *, certificates: Certificates = None
+) -> None:
+    """Give roles or certificate names to a user."""
+    _require_change(roles, certificates)
+    _update(settings, name, add_roles=roles or (), add_certificate_names=certificates or ())
+
+
+@app.client_command("revoke", "kvraft user revoke billing viewer")
+def revoke(
+    settings: Settings, name: Name, roles: Roles = None, *, certificates: Certificates = None
+) -> None:
+    """Take roles or certificate names from a user. Watches that lose their right end at once."""
+    _require_change(roles, certificates)
+    _update(settings, name, remove_roles=roles or (), remove_certificate_names=certificates or ())
+
+
+@app.client_command("passwd", "kvraft user passwd alice")
+def passwd(
+    settings: Settings,
+    name: Name,
+    *,
+    new_password_file: Annotated[
+        str | None, typer.Option(help="File with the new password.", metavar="FILE")
+    ] = None,
+    remove: Annotated[bool, typer.Option("--remove", help="Remove the password.")] = False,
+) -> None:
+    """Set or remove a user's password.
+
+    The new password comes from --new-password-file, a prompt, or the first line of stdin. Earlier
+    logins become invalid.
+    """
+    if remove and new_password_file is not None:
+        raise typer.BadParameter("give either --new-password-file or --remove")
+    with settings.client() as kv:
+        kv.access.set_password(name, None if remove else _new_password(name, new_password_file))
+    done = "removed" if remove else "set"
+    print_done(settings, f"password of {name} {done}", {"done": done})
+
+
+@app.client_command("disable", "kvraft user disable billing")
+def disable(settings: Settings, name: Name) -> None:
+    """Refuse all credentials of a user. Its leases and locks expire after their TTL."""
+    _update(settings, name, done="disabled", enabled=False)
+
+
+@app.client_command("enable", "kvraft user enable billing")
+def enable(settings: Settings, name: Name) -> None:
+    """Accept the credentials of a disabled user again."""
+    _update(settings, name, done="enabled", enabled=True)
+
+
+@app.client_command("remove", "kvraft user remove billing")
+def remove_user(settings: Settings, name: Name) -> None:
+    """Remove a user with its credentials. Its leases and locks expire after their TTL."""
+    with settings.client() as kv:
+        kv.access.remove_user(name)
+    print_done(settings, f"user {name} removed", {"done": "removed"})
+
+
+def _require_change(roles: list[str] | None, certificates: list[str] | None) -> None:
+    if not roles and not certificates:
+        raise typer.BadParameter("give a role or --certificate")
+
+
+def _update(settings: Settings, name: str, done: str = "changed", **changes: Any) -> None:
+    with settings.client() as kv:
+        kv.access.update_user(name, **changes)
+    print_done(settings, f"user {name} {done}", {"done": done})
+
+
+def _new_password(name: str, file: str | None) -> str:
+    if file is not None:
+        return read_secret("password", file)
+    if not sys.stdin.isatty():
+        return sys.stdin.readline().rstrip("\r\n")
+    password = getpass(f"New password of {printable(name)}: ")
+    if getpass("Repeat the password: ") != password:
+        raise failure("error: the password was not set, because the two entries differ")
+    return password
+
+
+def _user_json(user: User) -> dict[str, Any]:
+    return {
+        "name": user.name,
+        "enabled": user.enabled,
+        "roles": user.roles,
+        "certificate_names": user.certificate_names,
+        "has_password": user.has_password,
+        "tokens": [token_json(each) for each in user.tokens],
+    }
+
+
+def _user_row(user: User) -> tuple[object, ...]:
+    return (
+        printable(user.name),
+        "enabled" if user.enabled else "disabled",
+        printable(", ".join(user.roles)),
+        "\n".join(map(printable, user.certificate_names)),
+        "yes" if user.has_password else None,
+        len(user.tokens) or None,
+    )
