@@ -83,6 +83,8 @@ def variables_of(pod: str, namespace: str = "shop") -> dict[str, str]:
     fields = {"metadata.name": pod, "metadata.namespace": namespace}
     found: dict[str, str] = {}
     for each in CONTAINER["env"]:
+        if each.get("valueFrom", {}).get("secretKeyRef", {}).get("optional"):
+            continue  # the manifest creates no secret
         field = each.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
         found[each["name"]] = fields[field] if field else expanded(each["value"], found)
     return found

@@ -14,6 +14,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from kvraft.api.access import AccessService
 from kvraft.api.backups import Backups
 from kvraft.api.buffers import BufferBudget
 from kvraft.api.calls import Answering, Calls
@@ -42,13 +43,13 @@ from kvraft.replica.contention import Contention
 from kvraft.replica.credentials import Credential, Need
 from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
-from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 
 Handler = Callable[..., Coroutine[Any, Any, Any]]
 _SERIALIZE: Final = methodcaller("SerializeToString")
 SERVICES: Final = {
     service.full_name: service
-    for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2)
+    for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2, access_pb2)
     for service in file.DESCRIPTOR.services_by_name.values()
 }
 
@@ -154,7 +155,8 @@ class Services:
         self.backups = Backups(calls, node)
         self.cluster = cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
-        services = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
+        access = AccessService(calls, node, self.logins)
+        services = (keys, self._leases, locks, cluster, sessions, WatchService(calls), access)
         own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
             f"/{name}/{method.name}": self.method(
@@ -168,6 +170,9 @@ class Services:
             for method in descriptor.methods
         }
         """The methods of kvraft's own API, by their gRPC path."""
+        for path, method in self.methods.items():
+            if path.startswith("/kvraft.v1.AccessService/"):
+                self.traffic.add_rare(method.request, method.name)
         self.etcd = None if etcd is None else etcd(self, node)
 
     def method(

@@ -12,6 +12,7 @@ from kvraft.api.keys import (
 from kvraft.api.requests import identity_of
 from kvraft.core.commands import Resolve, SessionClose, SessionOpen
 from kvraft.core.results import (
+    AccessResult,
     CasResult,
     DeleteResult,
     EtcdResult,
@@ -109,7 +110,9 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
             response.release.released = result.released
         case GuardResult():
             response.guard.SetInParent()
-        case EtcdResult():  # this API has no message for it, and reports only the revision
+        case (
+            EtcdResult() | AccessResult()
+        ):  # this API has no message for it, and reports only the revision
             pass
         case Refused():
             response.refused.reason = result.reason

@@ -61,7 +61,9 @@ class Method:
     def __init__(self, name: str, *, waits: bool = False) -> None:
         self.name = name
         self.waits = waits
-        """Whether a request waits for other clients, so that a long one is not a slow request."""
+        """Whether a request waits for other clients or a password's hash, so that a long one is
+        not a slow request.
+        """
         self.ends = dict.fromkeys(REASONS, 0)
         """Number of finished requests, by result (OK or an error reason)."""
         self.seconds = Histogram(BOUNDS_S)
@@ -195,6 +197,7 @@ class Traffic:
         self.piped = {kind: self._by_request[of] for kind, of in PIPELINE_KINDS.items()}
         """The statistics of each type of pipelined call, by the call's protobuf field name."""
         self.piped[""] = self._unread
+        self._unused: dict[type, Method] = {}
 
     @property
     def methods(self) -> list[Method]:
@@ -204,12 +207,19 @@ class Traffic:
         """Keep statistics for a further method, which has requests of the given type."""
         self._by_request[request] = Method(name, waits=waits)
 
+    def add_rare(self, request: type, name: str) -> None:
+        """Keep statistics for an administrative method, but only from its first call on."""
+        self._unused[request] = Method(name, waits=True)
+
     def refused(self, error: CallError) -> None:
         """Count a request that was rejected before it was decoded."""
         self._unread.ends[end_of(error)] += 1
 
     def method_of(self, request: object) -> Method:
-        return self._by_request.get(type(request), self._unread)
+        kind = type(request)
+        if kind in self._unused:
+            self._by_request[kind] = self._unused.pop(kind)
+        return self._by_request.get(kind, self._unread)
 
     def unary(self, request: object) -> Timed:
         return Timed(self, self.method_of(request))

@@ -144,7 +144,7 @@ class AccessServiceServicer(object):
 
     def Login(self, request, context):
         """Exchanges a user's name and password for a token, which is valid until the password changes. The call
-        needs no credential.
+        needs a quorum, but no credential.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -588,7 +588,7 @@ class Caller:
         """After a node has refused the token, look for a new token once per call. Return whether
         another attempt may carry a different token.
         """
-        if failure.code != "UNAUTHENTICATED" or attempts.has_fresh_token:
+        if not failure.is_unauthenticated or attempts.has_fresh_token:
             return False
         if failure.outcome_of(attempts.effect) is Outcome.UNKNOWN:
             return False

@@ -78,7 +78,13 @@ class Failure:
     @property
     def is_denied(self) -> bool:
         """Whether the caller's credential is missing or wrong, or lacks a right."""
-        return self.code in ("UNAUTHENTICATED", "PERMISSION_DENIED")
+        return self.is_unauthenticated or "PERMISSION_DENIED" in (self.reason, self.code)
+
+    @property
+    def is_unauthenticated(self) -> bool:
+        """Whether the caller's credential is missing or wrong."""
+        # Closing a channel replaces the code of a finished call, but keeps the store's details.
+        return "UNAUTHENTICATED" in (self.reason, self.code)
 
     @property
     def is_refusal(self) -> bool:

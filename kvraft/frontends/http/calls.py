@@ -22,7 +22,7 @@ from kvraft.api.services import Method, Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
-from kvraft.v1 import kv_pb2
+from kvraft.v1 import kv_pb2, session_pb2
 
 JSON_TYPE: Final = "application/json"
 T = TypeVar("T")
@@ -229,7 +229,7 @@ def _identify(request: Request, given: Any) -> None:
     rejecting it, because a proxy may add it to any request.
     """
     once, fields = idempotency_key(request), given.DESCRIPTOR.fields_by_name
-    is_change = "identity" in fields and "fences" in fields
+    is_change = "identity" in fields and not isinstance(given, session_pb2.ResolveRequest)
     if once is not None and is_change and not given.HasField("identity"):
         given.identity.idempotency_key = once
 

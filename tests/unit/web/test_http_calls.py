@@ -52,7 +52,12 @@ UNARY = {
     "LockService": ["Confirm", "Release", "CheckFence", "Describe", "List"],
     "SessionService": ["Open", "Close", "Resolve"],
     "ClusterService": ["Status", "Members", "ListInvariants", "ListGuards", "Contention"],
-}
+    "AccessService": [
+        "WhoAmI", "AddUser", "UpdateUser", "SetPassword", "RemoveUser", "ListUsers", "SetRole",
+        "UpdateRole", "RemoveRole", "ListRoles", "CreateToken", "RevokeToken", "SetAccessMode",
+        "AccessStatus", "ListRefusals", "CheckAccess", "SetQuota", "ListQuotas",
+    ],
+}  # fmt: skip
 GIVEN = [
     {},
     {"key": "YQ=="},
@@ -101,7 +106,7 @@ async def test_every_unary_method_is_compared(http):
     others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
               "GuardPrefix", "Limits", "Begin", "ConfirmMove",
               "AddMembers", "RemoveMember",
-              "ReplaceMember"}  # fmt: skip
+              "ReplaceMember", "Login"}  # fmt: skip
     assert named <= unary
     assert {name.rpartition("/")[2] for name in unary - named} <= others, unary - named
 

@@ -1,0 +1,88 @@
+"""Converts between access control's protobuf messages and the state machine's types."""
+
+from collections.abc import Iterable
+
+from kvraft.api.errors import invalid
+from kvraft.api.requests import no_choice
+from kvraft.core.access import BUILT_IN_ROLES, User
+from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.prefixes import prefix_end
+from kvraft.core.quotas import Quota
+from kvraft.core.rights import UNRANGED
+from kvraft.v1 import access_pb2, kv_pb2
+
+_VERBS = {each.value: each for each in Verb}
+
+
+def grant_of(given: access_pb2.AccessGrant) -> Grant:
+    """Convert a grant; raise CallError if it is malformed, or lacks its target."""
+    if (verb := _VERBS.get(given.verb)) is None:
+        raise no_choice("grant: verb", access_pb2.Verb.DESCRIPTOR, given.verb)
+    match given.WhichOneof("target"):
+        case "key" if given.key:
+            return Grant.of_key(verb, given.key)
+        case "key":
+            raise invalid("grant: key: must not be empty; the empty `prefix` matches all keys")
+        case "prefix":
+            return Grant.of_prefix(verb, given.prefix)
+        case "range":
+            bounds = given.range
+            return Grant(verb, bounds.start, bounds.end if bounds.HasField("end") else None)
+    if verb not in UNRANGED:
+        raise invalid(f"grant: {verb.name.lower()} needs one of `key`, `prefix` and `range`")
+    return Grant(verb)
+
+
+def grants_of(given: Iterable[access_pb2.AccessGrant]) -> tuple[Grant, ...]:
+    return tuple(map(grant_of, given))
+
+
+def grant_message(grant: Grant) -> access_pb2.AccessGrant:
+    verb, start, end = grant
+    message = access_pb2.AccessGrant(verb=f"VERB_{verb.name}")
+    if verb in UNRANGED:
+        return message
+    if start and end == start + b"\0":
+        message.key = start
+    elif end == prefix_end(start):
+        message.prefix = start
+    else:
+        message.range.CopyFrom(kv_pb2.KeyRange(start=start, end=end))
+    return message
+
+
+def role_message(name: str, grants: Iterable[Grant]) -> access_pb2.AccessRole:
+    return access_pb2.AccessRole(
+        name=name, grants=map(grant_message, grants), built_in=name in BUILT_IN_ROLES
+    )
+
+
+def user_message(user: User) -> access_pb2.User:
+    tokens = (
+        access_pb2.TokenSummary(
+            token_id=each.credential_id,
+            label=each.name,
+            created_unix_ms=each.created_unix_ms,
+            expires_unix_ms=each.expires_unix_ms,
+        )
+        for each in user.tokens
+    )
+    return access_pb2.User(
+        name=user.name,
+        enabled=user.enabled,
+        roles=user.roles,
+        certificate_names=user.certificates,
+        has_password=user.password is not None,
+        tokens=tokens,
+    )
+
+
+def quota_message(quota: Quota) -> access_pb2.Quota:
+    return access_pb2.Quota(
+        prefix=quota.limit.prefix,
+        max_keys=quota.limit.max_keys,
+        max_bytes=quota.limit.max_bytes,
+        used_keys=quota.used_keys,
+        used_bytes=quota.used_bytes,
+        counting=quota.uncounted is not None,
+    )
