@@ -28,6 +28,7 @@ Owners:
 `denial`, and propose the plain command. In the log, that wrapper is always INVALID.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable
 from typing import Any, Final, get_args
 
@@ -102,6 +103,8 @@ client's right before they submit one for it. Other commands of nodes use `Acces
 """
 
 _OF_NODE = Rights(NODE.user, NODE.credential, compile_grants(()))
+_OF_ONE_KEY = frozenset({Put, EtcdPut, CompareAndSet, Update})
+_NODE_ID = NODE.credential
 READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
 
@@ -155,13 +158,38 @@ class Authorizer:
         if rights is None and caller != NODE:
             return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
         self.rights = known = rights or _OF_NODE
-        self.session_owner = NODE.credential if command.in_node_session else known.user_id
+        self.session_owner = _NODE_ID if command.in_node_session else known.user_id
         self._keys_left = AUTHORIZED_LEASE_KEYS
         try:
             (_NODE_RULES if rights is None else RULES).get(inner.__class__, _never)(self, inner)
         except _DeniedError as error:
             return error.denial
         return None
+
+    def plain_write(self, wrapper: As) -> Rights | None:
+        """Return the caller's rights if the most common request is plainly allowed, else None.
+
+        This is a fast path for a write with a request ID, to one key that the caller may also read.
+        """
+        request = wrapper.command
+        if request.__class__ is not Request or request.condition is not None or request.fences:
+            return None
+        put: Any = request.mutation
+        identity = request.identity
+        if put.__class__ not in _OF_ONE_KEY or put.lease_id:
+            return None
+        rights = self._access.rights(wrapper.caller)
+        if rights is None:
+            return None
+        if identity.__class__ is SessionRequestId:
+            owner = self._sessions.owners.get(identity.session_id)
+            expected = _NODE_ID if wrapper.in_node_session else rights.user_id
+            if owner is None or owner[0] != expected:
+                return None
+        edges, key = rights.edges, put.key
+        return (
+            rights if bisect_right(edges[READ], key) & bisect_right(edges[WRITE], key) & 1 else None
+        )
 
     # -- rights
 

@@ -14,11 +14,11 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import field
 from enum import IntEnum
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import blake2b
 from struct import Struct
 from struct import error as struct_error
-from typing import Any, ClassVar, cast, get_args
+from typing import Any, ClassVar, get_args
 
 from kvraft.core.access_commands import ACCESS_LAYOUTS, CALLER, AccessCommand, Caller
 from kvraft.core.conditions import OPERAND, Condition, encode_condition, read_condition
@@ -785,11 +785,32 @@ def _read_extended(reader: Reader) -> Configure:
     return command
 
 
+_CACHED_CALLERS = 4_096
+_CALLER_BYTES = 10  # the flag, the credential ID and the size of the user's name
+
+
+@lru_cache(_CACHED_CALLERS)
+def _encode_caller(caller: Caller, in_node_session: bool) -> bytes:  # noqa: FBT001 - a keyword would slow the cache
+    return FLAG.encode(in_node_session) + CALLER.encode(caller)
+
+
+@lru_cache(_CACHED_CALLERS)
+def _decode_caller(data: bytes) -> tuple[bool, Caller]:
+    reader = Reader(data, "caller")
+    return FLAG.read(reader), CALLER.read(reader)
+
+
 def _read_as(reader: Reader) -> As:
-    in_node_session, caller = FLAG.read(reader), CALLER.read(reader)
-    if reader.offset < reader.end and reader.data[reader.offset] == _AS:
+    data, start = reader.data, reader.offset
+    end = start + _CALLER_BYTES
+    if end > reader.end or (end := end + data[end - 1]) >= reader.end:
+        raise reader.short(end + 1 - start)
+    if data[end] == _AS:
         raise CodecError(f"{reader.subject}: a command has two callers")
-    return As(caller, cast("Request", read_command(reader)), in_node_session)
+    reader.offset = end
+    in_node_session, caller = _decode_caller(data[start:end])
+    command: Any = read_command(reader)
+    return As(caller, command, in_node_session)
 
 
 _FRAME = Struct("<BBBI")
@@ -831,17 +852,18 @@ def encode_command(command: Command) -> bytes:
 def encode_known(command: Command) -> tuple[bytes, Command]:
     """Encode a command. Also return the command with its hash, so the leader need not decode it."""
     try:
+        if command.__class__ is As:
+            caller, in_node_session = command.caller, command.in_node_session
+            body, known = encode_known(command.command)
+            body = _encode_caller(caller, in_node_session) + body
+            wrapper = As(caller, known, in_node_session)  # type: ignore[arg-type]  # not wrapped
+            return _FRAME.pack(_AS, _SINCE[_AS], 0, len(body)) + body, wrapper
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences
             asked, identity = _encode_asked(mutation, condition, fences), command.identity
             kind, head, body = _REQUEST, _MAYBE_IDENTITY.encode(identity), asked
             if identity is not None and command.digest is None:
                 command = Request(mutation, condition, identity, fences, _hash(asked).digest())
-        elif isinstance(command, As):
-            caller, in_node_session = command.caller, command.in_node_session
-            body, known = encode_known(command.command)
-            kind, head = _AS, (b"\1" if in_node_session else b"\0") + CALLER.encode(caller)
-            command = As(caller, cast("Request", known), in_node_session)
         elif isinstance(command, Configure) and command.is_extended:
             kind, head, body = _EXTENDED_CONFIGURE, b"", EXTENDED_CONFIGURATION.encode(command)
         else:

@@ -331,10 +331,10 @@ class FrozenState:
         for chunk, offsets in self._events.pieces():
             parts: list[bytes] = []
             size = 0
-            origins = chunk.origins(offsets) if self._has_origins else None
+            origins = map(chunk.origin, offsets) if self._has_origins else None
             for revision, time_ms, cause, key, before in chunk.replaced(offsets):
                 if origins is not None:
-                    unix_ms, user = next(origins)
+                    user, unix_ms = next(origins)
                     name = user.encode()
                     parts += (ORIGIN.pack(unix_ms, len(name)), name)
                     size += ORIGIN.size + len(name)

@@ -58,7 +58,11 @@ class Chunk:
     __slots__ = (
         "_firsts",
         "_indexed",
+        "_origin_starts",
+        "_origins",
         "_removed",
+        "_unix_ms",
+        "_user",
         "befores",
         "causes",
         "first",
@@ -67,8 +71,6 @@ class Chunk:
         "revisions",
         "size_bytes",
         "times",
-        "unix_times",
-        "users",
     )
 
     def __init__(self, first: int) -> None:
@@ -76,8 +78,10 @@ class Chunk:
         self.size_bytes = 0
         self.revisions = array("q")
         self.times = array("q")
-        self.unix_times = array("q")
-        self.users: list[str] = []
+        # Consecutive events mostly share their user and wall-clock time, so store only changes.
+        self._user, self._unix_ms = "", 0
+        self._origins = [("", 0)]
+        self._origin_starts = array("I", (0,))
         self.causes = bytearray()
         self.keys: list[bytes] = []
         self.befores: list[Record | None] = []
@@ -94,8 +98,8 @@ class Chunk:
         number, time_ms, ((key, record, before, cause),), user, unix_ms = revision
         self.revisions.append(number)
         self.times.append(time_ms)
-        self.unix_times.append(unix_ms)
-        self.users.append(user)
+        if unix_ms != self._unix_ms or user != self._user:
+            self._begin_origin(user, unix_ms)
         self.causes.append(cause)
         self.keys.append(key)
         self.befores.append(before)
@@ -114,8 +118,7 @@ class Chunk:
         assert all(map(is_not, records, befores)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision.revision,)) * len(keys))
         self.times.extend(array("q", (revision.time_ms,)) * len(keys))
-        self.unix_times.extend(array("q", (revision.unix_ms,)) * len(keys))
-        self.users += [revision.user] * len(keys)
+        self._begin_origin(revision.user, revision.unix_ms)
         self.causes += bytes(causes)
         self.keys += keys
         self.befores += befores
@@ -123,6 +126,15 @@ class Chunk:
         size = _bytes_of(keys, records, befores)
         self.size_bytes += size
         return size
+
+    def _begin_origin(self, user: str, unix_ms: int) -> None:
+        self._user, self._unix_ms = origin = user, unix_ms
+        self._origins.append(origin)
+        self._origin_starts.append(len(self.keys))
+
+    def origin(self, offset: int) -> tuple[str, int]:
+        """Return the user and the wall-clock time of an event."""
+        return self._origins[bisect_right(self._origin_starts, offset) - 1]
 
     def event(self, offset: int) -> Event:
         return Event(
@@ -136,11 +148,6 @@ class Chunk:
         part = slice(offsets.start, offsets.stop)
         columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
         return zip(*[column[part] for column in columns], strict=True)
-
-    def origins(self, offsets: range) -> Iterator[tuple[int, str]]:
-        """Iterate over the wall-clock times and the users of events."""
-        part = slice(offsets.start, offsets.stop)
-        return zip(self.unix_times[part], self.users[part], strict=True)
 
     def size_of(self, start: int, end: int) -> int:
         """Return the estimated memory use of the events with start <= offset < end."""
@@ -404,8 +411,7 @@ class History:
             places = list(group)
             _, chunk, at = places[0]
             changes = tuple([each.event(offset) for _, each, offset in places])
-            user, unix_ms = chunk.users[at], chunk.unix_times[at]
-            found.append(Revision(number, chunk.times[at], changes, user, unix_ms))
+            found.append(Revision(number, chunk.times[at], changes, *chunk.origin(at)))
             seen += len(changes)
         return found
 

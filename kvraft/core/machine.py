@@ -205,6 +205,11 @@ class StateMachine(AccessMachine):
 
     def _as(self, wrapper: As) -> Result:
         command, check = wrapper.command, self._authorizer
+        if (rights := check.plain_write(wrapper)) is not None:  # the hot path
+            self._user, self._deduplication.user_id = rights.user, rights.user_id
+            result = self._request(command)  # type: ignore[arg-type]  # a Request
+            self._user, self._deduplication.user_id = "", 0
+            return result
         denial = check.denial(wrapper)
         rights = check.rights if check.session_owner else None
         self._caller = wrapper.caller

@@ -145,7 +145,8 @@ class State:
         self._ending_leases: set[int] = set()
         """IDs of the leases that expire in the log entry being applied; empty between entries."""
         self._ending_requests: frozenset[int] = frozenset()
-        self._init_access(access or Access(), quotas)
+        self._quotas = Quotas(quotas)
+        self._init_access(access or Access())
 
     def _init_reports(self) -> None:
         self.revisions: list[int] = []
@@ -161,8 +162,8 @@ class State:
         self.commands: Sequence[BareCommand | Request] = ()
         """The commands of the last entry, without `As`."""
 
-    def _init_access(self, access: Access, quotas: Sequence[Quota]) -> None:
-        self._quotas, self.access = Quotas(quotas), access
+    def _init_access(self, access: Access) -> None:
+        self.access = access
         """Users, roles and the mode, with the checks for reads and watches."""
         sessions = self._deduplication.sessions
         self._authorizer = Authorizer(access, self._leases, sessions, self._lock_requests)

@@ -306,6 +306,10 @@ def test_commands_and_entries_are_decoded_as_encoded():
 def test_a_command_has_one_caller_and_an_entry_one_encoding():
     with pytest.raises(CodecError, match="two callers"):
         decode_command(encode_command(As(BOB, As(ADA, SessionOpen()))))
+    whole = encode_command(As(BOB, SessionOpen()))
+    for size in range(len(whole) - 7):
+        with pytest.raises(CodecError, match="cut off"):
+            decode_command(whole[:3] + size.to_bytes(4, "little") + whole[7 : 7 + size])
     with pytest.raises(CodecError, match="no time"):
         decode_entry(encode_entry(Entry(1, (), 1))[:-8] + bytes(8))
 

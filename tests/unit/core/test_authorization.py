@@ -1,5 +1,6 @@
 """What `apply` allows, refuses and conceals for each caller."""
 
+from itertools import product
 from typing import get_args
 
 import pytest
@@ -120,10 +121,29 @@ def test_every_command_and_operation_has_a_rule():
 
 
 def test_a_command_without_a_rule_is_denied_even_to_an_admin(monkeypatch):
-    machine, put = with_users(), Put(b"k", b"")
-    monkeypatch.delitem(RULES, Put)
-    for command in (put, Request(put, None, KEY), Txn(None, (put,))):
+    machine, delete = with_users(), Delete(b"k")
+    monkeypatch.delitem(RULES, Delete)
+    for command in (delete, Request(delete, None, KEY), Txn(None, (delete,))):
         assert_denied(machine, ADA, command)
+
+
+def test_the_fast_path_allows_only_what_the_rules_allow_plainly():
+    machine = with_users()
+    apply(machine, As(ALICE, SessionOpen()), As(NODE, SessionOpen()), As(BOB, LeaseGrant(5_000, 7)))
+    check, taken = machine._authorizer, 0
+    identities = [KEY, *(SessionRequestId(session, 1, 1) for session in (1, 2, 3))]
+    keys = [b"a/1", b"a/public/1", b"w/1", b"x"]
+    puts = [kind(key, b"", *it) for kind in (Put, EtcdPut) for key in keys for it in ((), (7,))]
+    puts += [it for key in keys for it in (Update(key, ADD), CompareAndSet(key, b"", ABSENT))]
+    extras = [(None, ()), (exists(b"x"), ()), (None, (Fence(b"x", 1),))]
+    for caller, identity, put, (condition, fences), of_node in product(
+        (ALICE, BOB, NODE, ANONYMOUS), identities, puts, extras, (False, True)
+    ):
+        command = As(caller, Request(put, condition, identity, fences), of_node)
+        if check.plain_write(command):
+            assert (check.denial(command), check.is_blind, check.claims) == (None, False, ())
+            taken += 1
+    assert taken == 32, "two keys of Alice, four kinds of write, and four ways to name a request"
 
 
 FORBIDDEN = [
