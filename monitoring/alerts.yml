@@ -313,8 +313,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} lock holders in {{ $labels.job }} have exceeded their `max_hold` time."
-          description: "`kvraft locks` lists the holders. Revoke a holder's lease to free its locks."
+          description: "The console's Locks view lists them first. Revoke a holder's lease to free its locks."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#locks-and-contention
+
+      - alert: KvraftUnfinishedRuns
+        expr: max by (job) (sum without (state) (kvraft_unfinished_runs)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} failed or crashed runs in {{ $labels.job }} wait for an operator."
+          description: >-
+            Calls with their keys fail until each run is resolved. Use the console's Runs view, or `kvraft runs list`
+            and then `kvraft runs settle` or `kvraft runs repeat`.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/idempotency.md
+
+      - alert: KvraftDeadLetters
+        expr: max by (job) (kvraft_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} queue items in {{ $labels.job }} have used all their attempts."
+          description: >-
+            Use the console's Runs view, or `kvraft dead-letters list`, to see their errors. Fix the cause, and then
+            retry or discard each item.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recipes/retry_queue.md
 
       - alert: KvraftStranger
         expr: increase(kvraft_malformed_frames_total[15m]) > 0

@@ -89,6 +89,10 @@ class RunRecord:
     If `lacks` (the reason for a missing result) is also set, the JSON must not be returned as it
     is. It may only be used to rebuild this class.
     """
+    caller: str = ""
+    """The HTTP client that sent the request, for operators. Empty if the client is identified by a
+    credential.
+    """
 
     @property
     def is_kept(self) -> bool:
@@ -200,7 +204,7 @@ class Job:
         name: The name of the job or function.
         key: The idempotency key of this run.
         state: "running", "failed" or "crashed".
-        mark: Details of the run: its start time, its process and any error.
+        mark: Details of the run: its start time, its process, its caller and any error.
         marker: The raw key-value entry in which those details are stored.
     """
 
@@ -375,6 +379,8 @@ class Plan:
     """A callback that hashes the objects in the idempotency key again. It is called after the
     idempotent function has returned, because that function may modify the objects.
     """
+    caller: str = ""
+    """The HTTP client that sent the request, as operators see it."""
 
 
 class Running(Fencing, Protocol):

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any, Literal, Protocol, assert_never, cast
 
 import grpc
@@ -404,7 +405,14 @@ def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
         entry,
         previous,
         _CAUSES.get(message.cause, "request"),  # type: ignore[arg-type]
+        time_from(message.time_ms),
+        message.user or None,
     )
+
+
+def time_from(unix_ms: int) -> datetime | None:
+    """Convert a Unix time in milliseconds, where 0 means unknown."""
+    return datetime.fromtimestamp(unix_ms / 1000, UTC) if unix_ms else None
 
 
 def fate_from(message: session_pb2.ResolveResponse) -> Fate:

@@ -123,6 +123,8 @@ def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int)
     into.mode = cast("lock_pb2.LockMode", place.mode)  # both enums use the same numbers
     into.token = place.token
     into.age_ms = now_ms - place.since_ms
+    if place.max_hold_ms is not None:
+        into.max_hold_ms = place.max_hold_ms
 
 
 # -- Access control

@@ -85,7 +85,8 @@ _ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
     "kvraft.v1.KVService": {"Pipeline": PER_REQUEST},
     "kvraft.v1.LeaseService": {"KeepAlive": PER_REQUEST},
     "kvraft.v1.LockService": {"Acquire": PER_REQUEST},
-    "kvraft.v1.WatchService": {"Watch": PER_REQUEST},
+    "kvraft.v1.WatchService": {"Watch History": PER_REQUEST},
+    "kvraft.v1.BacklogService": {"ListRuns ListDeadLetters": PER_REQUEST},
     "kvraft.v1.ClusterService": {
         "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ANY_USER,
         "AddMembers RemoveMember ReplaceMember Begin ConfirmMove": OPERATE,

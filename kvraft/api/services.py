@@ -15,6 +15,8 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.access import AccessService
+from kvraft.api.backlog import BacklogService
+from kvraft.api.backlog_index import BacklogIndex
 from kvraft.api.backups import Backups
 from kvraft.api.buffers import BufferBudget
 from kvraft.api.calls import Answering, Calls
@@ -43,13 +45,37 @@ from kvraft.replica.contention import Contention
 from kvraft.replica.credentials import Credential, Need
 from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
-from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft.v1 import (
+    access_pb2,
+    backlog_pb2,
+    cluster_pb2,
+    kv_pb2,
+    lease_pb2,
+    lock_pb2,
+    session_pb2,
+    watch_pb2,
+)
 
 Handler = Callable[..., Coroutine[Any, Any, Any]]
 _SERIALIZE: Final = methodcaller("SerializeToString")
+_RARE: Final = (
+    "/kvraft.v1.AccessService/",
+    "/kvraft.v1.BacklogService/",
+    "/kvraft.v1.WatchService/History",
+)
+"""The paths of the methods that only operators call."""
 SERVICES: Final = {
     service.full_name: service
-    for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2, access_pb2)
+    for file in (
+        kv_pb2,
+        lease_pb2,
+        lock_pb2,
+        cluster_pb2,
+        session_pb2,
+        watch_pb2,
+        access_pb2,
+        backlog_pb2,
+    )
     for service in file.DESCRIPTOR.services_by_name.values()
 }
 
@@ -156,7 +182,9 @@ class Services:
         self.cluster = cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
         access = AccessService(calls, node, self.logins)
-        services = (keys, self._leases, locks, cluster, sessions, WatchService(calls), access)
+        self.backlog = BacklogIndex(lambda: node.machine)
+        watches, backlog = WatchService(calls), BacklogService(calls, self.backlog)
+        services = (keys, self._leases, locks, cluster, sessions, watches, access, backlog)
         own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
             f"/{name}/{method.name}": self.method(
@@ -171,7 +199,7 @@ class Services:
         }
         """The methods of kvraft's own API, by their gRPC path."""
         for path, method in self.methods.items():
-            if path.startswith("/kvraft.v1.AccessService/"):
+            if path.startswith(_RARE):
                 self.traffic.add_rare(method.request, method.name)
         self.etcd = None if etcd is None else etcd(self, node)
 
@@ -247,6 +275,7 @@ class Services:
         text = f"{node.name} is shutting down"
         error = CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=node.leader)
         self.health.stop()
+        self.backlog.stop()
         self.member_watches.stop()
         self.pipelines.stop(error)
         self._leases.streams.stop(error)

@@ -482,7 +482,13 @@ def _request_description(
 ) -> LockRequestDescription:
     record = requests.live(request_id)
     return LockRequestDescription(
-        request_id, record.owner, record.lease_id, record.mode, token, record.since_ms
+        request_id,
+        record.owner,
+        record.lease_id,
+        record.mode,
+        token,
+        record.since_ms,
+        record.max_hold_ms,
     )
 
 

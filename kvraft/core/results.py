@@ -362,6 +362,7 @@ class LockRequestDescription:
     """The fencing token, or 0 if the request is queued."""
     since_ms: int
     """Cluster time at which the request was granted or, if still waiting, was queued."""
+    max_hold_ms: int | None = None
 
 
 @value

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Self
 
 from kvraft.core.access import Access, AuditRecord
@@ -24,7 +25,8 @@ from kvraft.core.deduplication import Deduplication
 from kvraft.core.etcd_reads import RangeRead, Row, Step, refuse_revision
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
-from kvraft.core.history import History, PastPage, Revision
+from kvraft.core.history import History, Moment, PastPage, Revision
+from kvraft.core.history_search import Search, oldest_unix_ms, search
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.leases import Leases
 from kvraft.core.limits import PAST_READ_STEPS, RANGE_READ_KEYS, Amounts, ApplyLimits
@@ -262,6 +264,10 @@ class State:
     def get(self, key: bytes) -> KeyValue | None:
         return self._keyspace.entry(key)
 
+    def key_names(self, start: bytes, limit: int) -> list[bytes]:
+        """Return the first `limit` keys from `start` on."""
+        return list(islice(self._keyspace.between(start, None), limit))
+
     def page(
         self,
         start: bytes,
@@ -326,6 +332,22 @@ class State:
     def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
         """Return the changes after `revision`, grouped by revision."""
         return self._history.after(revision, limit, events)
+
+    def search_history(self, edges: Sequence[bytes], after: int, newest: int) -> Search:
+        """Search a bounded part of the history for the changes of some key ranges."""
+        return search(self._history, edges, after, newest)
+
+    @property
+    def oldest_event_unix_ms(self) -> int:
+        """The wall-clock time of the oldest event in the history, or 0 if it has none."""
+        return oldest_unix_ms(self._history)
+
+    def changed_keys(self, revision: int, count: int) -> tuple[Iterator[bytes], int]:
+        """Return the keys of about `count` events after a retained revision, and the revision up to
+        which they are complete.
+        """
+        events, last = self._history.since(Moment(revision), count)
+        return map(itemgetter(0), events), self.revision if last is None else last
 
     # -- reading for etcd's API
 

@@ -133,6 +133,7 @@ class Driver:
         limit = self._housekeeping.memory_limit
         return {
             "memory_limit_bytes": limit,
+            "memory_used_bytes": self.memory_used(),
             "memory_needed_bytes": memory.needed_bytes(machine, limit),
             "store_used_permille": int(self.replica.admission.fullness(machine) * 1000),
             **self._transport.counters,

@@ -76,10 +76,10 @@ class WatchSpec:
 class Change:
     """One event with its cached encodings, shared by all watches."""
 
-    __slots__ = ("encoded", "event", "revision")
+    __slots__ = ("encoded", "event", "revision", "unix_ms", "user")
 
-    def __init__(self, revision: int, event: Event) -> None:
-        self.revision = revision
+    def __init__(self, revision: int, event: Event, user: str = "", unix_ms: int = 0) -> None:
+        self.revision, self.user, self.unix_ms = revision, user, unix_ms
         self.event = event
         self.encoded: list[bytes | None] = [None, None, None, None]
         """Cached encodings of the event, without and with the key's previous value. The first two
@@ -446,7 +446,7 @@ class Watcher:
         for revision in revisions:
             number = revision.revision
             changes = [
-                Change(number, event)
+                Change(number, event, revision.user, revision.unix_ms)
                 for event in revision.events
                 if spec.has(event.key) and spec.wants(event)
             ]
@@ -691,7 +691,7 @@ class WatchHub:
         for event in revision.events:
             topics = self._topics.matching(event)
             if topics:
-                change = Change(revision.revision, event)
+                change = Change(revision.revision, event, revision.user, revision.unix_ms)
                 for topic in topics:
                     found.setdefault(topic, []).append(change)
         for topic, changes in found.items():

@@ -196,17 +196,19 @@ class LockDescription(_message.Message):
     def __init__(self, name: _Optional[bytes] = ..., capacity: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Place, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Place, _Mapping]]] = ..., holder_count: _Optional[int] = ..., waiter_count: _Optional[int] = ...) -> None: ...
 
 class Place(_message.Message):
-    __slots__ = ("place", "owner", "lease_id", "mode", "token", "age_ms")
+    __slots__ = ("place", "owner", "lease_id", "mode", "token", "age_ms", "max_hold_ms")
     PLACE_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     place: int
     owner: bytes
     lease_id: int
     mode: LockMode
     token: int
     age_ms: int
-    def __init__(self, place: _Optional[int] = ..., owner: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., mode: _Optional[_Union[LockMode, str]] = ..., token: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    max_hold_ms: int
+    def __init__(self, place: _Optional[int] = ..., owner: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., mode: _Optional[_Union[LockMode, str]] = ..., token: _Optional[int] = ..., age_ms: _Optional[int] = ..., max_hold_ms: _Optional[int] = ...) -> None: ...

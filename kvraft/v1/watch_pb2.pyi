@@ -50,16 +50,20 @@ class WatchRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[_kv_messages_pb2.KeyRange, _Mapping]] = ..., start_revision: _Optional[int] = ..., previous: bool = ..., no_puts: bool = ..., no_deletes: bool = ..., progress_ms: _Optional[int] = ...) -> None: ...
 
 class Event(_message.Message):
-    __slots__ = ("type", "cause", "entry", "previous")
+    __slots__ = ("type", "cause", "entry", "previous", "time_ms", "user")
     TYPE_FIELD_NUMBER: _ClassVar[int]
     CAUSE_FIELD_NUMBER: _ClassVar[int]
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     type: EventType
     cause: Cause
     entry: _kv_messages_pb2.Entry
     previous: _kv_messages_pb2.Entry
-    def __init__(self, type: _Optional[_Union[EventType, str]] = ..., cause: _Optional[_Union[Cause, str]] = ..., entry: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ..., previous: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ...) -> None: ...
+    time_ms: int
+    user: str
+    def __init__(self, type: _Optional[_Union[EventType, str]] = ..., cause: _Optional[_Union[Cause, str]] = ..., entry: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ..., previous: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ..., time_ms: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
     __slots__ = ("header", "events", "revision")
@@ -70,3 +74,39 @@ class WatchResponse(_message.Message):
     events: _containers.RepeatedCompositeFieldContainer[Event]
     revision: int
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class HistoryRequest(_message.Message):
+    __slots__ = ("ranges", "position", "after_revision", "limit", "max_value_bytes")
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    AFTER_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    MAX_VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ranges: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.KeyRange]
+    position: HistoryPosition
+    after_revision: int
+    limit: int
+    max_value_bytes: int
+    def __init__(self, ranges: _Optional[_Iterable[_Union[_kv_messages_pb2.KeyRange, _Mapping]]] = ..., position: _Optional[_Union[HistoryPosition, _Mapping]] = ..., after_revision: _Optional[int] = ..., limit: _Optional[int] = ..., max_value_bytes: _Optional[int] = ...) -> None: ...
+
+class HistoryPosition(_message.Message):
+    __slots__ = ("revision", "key")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    key: bytes
+    def __init__(self, revision: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
+
+class HistoryResponse(_message.Message):
+    __slots__ = ("header", "events", "next", "oldest_revision", "oldest_time_ms")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_REVISION_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    next: HistoryPosition
+    oldest_revision: int
+    oldest_time_ms: int
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., next: _Optional[_Union[HistoryPosition, _Mapping]] = ..., oldest_revision: _Optional[int] = ..., oldest_time_ms: _Optional[int] = ...) -> None: ...

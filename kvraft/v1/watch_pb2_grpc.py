@@ -42,6 +42,11 @@ class WatchServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_watch__pb2.WatchRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_watch__pb2.WatchResponse.FromString,
                 _registered_method=True)
+        self.History = channel.unary_unary(
+                '/kvraft.v1.WatchService/History',
+                request_serializer=kvraft_dot_v1_dot_watch__pb2.HistoryRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_watch__pb2.HistoryResponse.FromString,
+                _registered_method=True)
 
 
 class WatchServiceServicer(object):
@@ -58,6 +63,14 @@ class WatchServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def History(self, request, context):
+        """Returns past changes, newest first. The read is linearizable. Each call searches a bounded part of the
+        history, so a page can be short or empty although `next` is set.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_WatchServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -65,6 +78,11 @@ def add_WatchServiceServicer_to_server(servicer, server):
                     servicer.Watch,
                     request_deserializer=kvraft_dot_v1_dot_watch__pb2.WatchRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_watch__pb2.WatchResponse.SerializeToString,
+            ),
+            'History': grpc.unary_unary_rpc_method_handler(
+                    servicer.History,
+                    request_deserializer=kvraft_dot_v1_dot_watch__pb2.HistoryRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_watch__pb2.HistoryResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -97,6 +115,33 @@ class WatchService(object):
             '/kvraft.v1.WatchService/Watch',
             kvraft_dot_v1_dot_watch__pb2.WatchRequest.SerializeToString,
             kvraft_dot_v1_dot_watch__pb2.WatchResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def History(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.WatchService/History',
+            kvraft_dot_v1_dot_watch__pb2.HistoryRequest.SerializeToString,
+            kvraft_dot_v1_dot_watch__pb2.HistoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -656,5 +656,11 @@ def _kind(request: Acquire) -> tuple[bool, int]:
 def _described(place: Place, token: int) -> LockRequestDescription:
     request = place.request
     return LockRequestDescription(
-        place.number, request.owner, place.lease_id, request.mode, token, place.since_ms
+        place.number,
+        request.owner,
+        place.lease_id,
+        request.mode,
+        token,
+        place.since_ms,
+        request.max_hold_ms,
     )

@@ -10,7 +10,9 @@ from http import HTTPStatus
 from secrets import token_hex
 from typing import Any
 
+from kvraft_client.arguments import as_switch
 from kvraft_client.errors import InvalidRequest
+from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.idempotency.fingerprints import fingerprint_of
 from kvraft_client.idempotency.responses import Response, problem, stored_form
 from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_MIN_S, Plan, Unkept, as_keep, text_of
@@ -146,7 +148,9 @@ class Rules:
         omit_headers: Iterable[str],
         wait: float | None,
         keep: float | None,
+        show_caller: bool = True,
     ) -> None:
+        self._shows_caller = as_switch("show_caller", show_caller, usual=True)
         self._caller, self._required = caller, required
         self._repeats, self._nothing_done = retry is True, _statuses(retry)
         omitted = (omit_headers,) if isinstance(omit_headers, str) else omit_headers
@@ -194,6 +198,9 @@ class Rules:
             wait=self._wait,
             keep=self._keep,
             fingerprint=fingerprint,
+            caller=shown_caller(caller, request.headers, request.query)
+            if self._shows_caller
+            else "",
         )
 
     def _caller_of(self, request: Request) -> tuple[str, str]:

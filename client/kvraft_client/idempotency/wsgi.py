@@ -55,6 +55,7 @@ class IdempotencyMiddleware:
         omit_headers: Iterable[str] = (),
         wait: float | None = 0.0,
         keep: float | None = KEEP_S,
+        show_caller: bool = True,
         endpoints: str | None = None,
     ) -> None:
         """Wrap a WSGI application. The connection to the cluster is opened on first use.
@@ -79,6 +80,10 @@ class IdempotencyMiddleware:
             wait: Seconds that a retry waits for the first request to finish. After that, the retry
                 gets status 409. None waits without a limit.
             keep: Seconds to keep a response, at most a day. None keeps the response permanently.
+            show_caller: Store the caller's ID with the request, so that `kvraft runs list` and the
+                console show it. An ID that comes from a usual credential, such as the header
+                `Authorization`, a cookie or an API key, is never stored. Pass False if the ID is
+                secret in another way.
             endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 
         Raises:
@@ -87,7 +92,13 @@ class IdempotencyMiddleware:
         """
         self._app, self._endpoints = app, endpoints
         self._rules = Rules(
-            caller, retry=retry, required=required, omit_headers=omit_headers, wait=wait, keep=keep
+            caller,
+            retry=retry,
+            required=required,
+            omit_headers=omit_headers,
+            wait=wait,
+            keep=keep,
+            show_caller=show_caller,
         )
 
     def __call__(self, environ: Environment, start_response: Start) -> Iterable[bytes]:

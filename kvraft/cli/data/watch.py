@@ -6,6 +6,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from threading import Thread
 from types import FrameType
@@ -51,6 +52,9 @@ def watch(
     no_deletes: NoDeletes = False,
 ) -> None:
     """Print changes as they happen, one per line, until Ctrl-C (exit status 0).
+
+    A line ends with the time of the change and its user, if the change has a user or the output is
+    a terminal. `-o json` always has the fields "time" and "user".
 
     The watch resumes after a failover without gaps or duplicates. --timeout sets the longest outage
     that it tolerates.
@@ -131,6 +135,8 @@ def event_json(event: "Event") -> dict[str, Any]:
         **(bytes_json("value", event.entry.value) if is_put else {}),
         "mod_revision": event.revision,
         "previous": entry_json(event.previous),
+        "time": time_text(event.time, "milliseconds"),
+        "user": event.user,
     }
 
 
@@ -138,4 +144,13 @@ def event_line(event: "Event") -> str:
     value = f" {printable(event.entry.value)}" if event.type == "put" else ""
     cause = "" if event.cause == "request" else f" ({event.cause})"
     before = "" if event.previous is None else f" (was {printable(event.previous.value)})"
-    return f"{event.revision} {event.type} {printable(event.key)}{value}{cause}{before}"
+    user = "" if event.user is None else f" by {printable(event.user)}"
+    # Scripts that were written for earlier releases expect the value at the end of the line.
+    has_origin = event.time is not None and (user or sys.stdout.isatty())
+    origin = f" [{time_text(event.time)}{user}]" if has_origin else ""
+    return f"{event.revision} {event.type} {printable(event.key)}{value}{cause}{before}{origin}"
+
+
+def time_text(time: datetime | None, precision: str = "seconds") -> str | None:
+    """Return a time in ISO 8601, or None for None."""
+    return None if time is None else time.isoformat(timespec=precision)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.options import Commands, Settings
-from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
 from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ def list_runs(
 ) -> None:
     """List running, failed and crashed runs, which may have had side effects.
 
+    `caller` is the HTTP client of a request, and `by` is the process that started the run.
     `-o json` prints {"runs": [...]}.
     """
     with settings.client() as kv:
@@ -37,11 +38,11 @@ def list_runs(
         print_json({"runs": [_json(each) for each in found]})
         return
     rows = (
-        (printable(each.name), printable(each.key), each.state, each.mark.at or None,
-         printable(each.mark.by) or None, printable(each.mark.error) or None)
+        (printable(each.name), printable(each.key), each.state, printable(each.mark.caller),
+         each.mark.at, printable(each.mark.by), printable(each.mark.error))
         for each in found
     )  # fmt: skip
-    print_table(("name", "key", "state", "begun", "by", "error"), rows)
+    print_unfolded(("name", "key", "state", "caller", "begun", "by", "error"), rows)
 
 
 @app.client_command("settle", "kvraft runs settle charge order-17 --answer '\"paid\"'")
@@ -92,6 +93,7 @@ def _json(job: "Job") -> dict[str, Any]:
         **bytes_json("name", job.name),
         **bytes_json("key", job.key),
         "state": job.state,
+        "caller": job.mark.caller or None,
         "begun": job.mark.at or None,
         "by": job.mark.by or None,
         "error": job.mark.error or None,

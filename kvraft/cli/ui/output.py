@@ -42,6 +42,12 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
         typer.echo(line)
 
 
+def print_unfolded(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+    """Print a table with one line per row, so that its names can be copied into a command."""
+    for line in lines_of(columns, rows, sys.maxsize):
+        typer.echo(line if line.strip(" ─") else line[: output_width()])
+
+
 def output_width() -> int:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else WIDE
 

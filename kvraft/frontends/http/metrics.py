@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.api.services import Services
-from kvraft.api.traffic import OK
+from kvraft.api.traffic import OK, UNANSWERED
 from kvraft.consensus.interface import PeerStatus, Role
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason
@@ -28,6 +28,8 @@ ALERTING: Final = frozenset({Reason.NO_QUORUM, Reason.OVERLOAD, Reason.UNKNOWN_R
 """Error reasons that alert rules use. Their counters are exported from startup, so that `rate()`
 sees the first error. Other counters appear on first use, which saves 1,400 time series per node.
 """
+POLLED: Final = ("ClusterService/Status", "ClusterService/Members", "AccessService/WhoAmI")
+"""The methods that the console itself polls, which its graph of requests omits."""
 
 # -- Sampling the node
 #
@@ -68,6 +70,7 @@ class NodeSample:
         self.consensus = self.status.consensus
         self.gatekeeper = services.gatekeeper
         self.host, self.buffers = services.host_status, services.buffers
+        self.backlog = services.backlog.counts()
         self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
 
     @property
@@ -117,6 +120,10 @@ class NodeSample:
             (reason.value, "dry_run" if is_dry_run else "on"): count
             for (reason, is_dry_run), count in self.gatekeeper.refusals.totals.items()
         }
+
+    def unfinished_runs(self) -> Values | None:
+        found = self.backlog
+        return found and {("failed",): found.failed_runs, ("crashed",): found.crashed_runs}
 
     def certificates(self) -> Values:
         ends = self.host.certificate_ends()
@@ -632,6 +639,25 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             ("reason",),
         ),
     ),
+    "Runs and queues": (
+        Metric(
+            "unfinished_runs",
+            GAUGE,
+            "Number of idempotent calls and once-only jobs that wait for an operator, by `state`: "
+            "failed or crashed. Absent until the node has read all key names once.",
+            NodeSample.unfinished_runs,
+            ("state",),
+            alerts=True,
+        ),
+        Metric(
+            "dead_letters",
+            GAUGE,
+            "Number of queue items that have used all their attempts. Absent until the node has "
+            "read all key names once.",
+            lambda seen: seen.backlog and seen.backlog.dead_letters,
+            alerts=True,
+        ),
+    ),
 }
 """All metrics, grouped as on the dashboard."""
 METRICS: Final = tuple(metric for group in TABLE.values() for metric in group)
@@ -771,6 +797,26 @@ class Metrics:
         """Serve `GET /metrics`."""
         kind, text = await self.render(request.headers.get("accept", ""))
         return Response(200, [("Content-Type", kind)], text)
+
+    async def activity(self, _request: Request, query: Query) -> Response:
+        """Serve `GET /v1/activity`: the few metrics that the console draws, as JSON."""
+        query.end()
+        services = self._services
+        timings, backlog = services.figures().timings, services.backlog.counts()
+        ends: Counter[str] = Counter()
+        for method in services.traffic.methods:
+            if not method.name.startswith(POLLED):
+                ends.update(method.ends)
+        found = {
+            "at": services.gateway.now(),
+            "requests": ends.total(),
+            "errors": ends.total() - ends[OK] - ends[UNANSWERED],
+            "commits": {"count": sum(timings.commit.counts), "seconds": timings.commit.sum},
+            "fsyncs": {"count": sum(timings.write.counts), "seconds": timings.write.sum},
+            "unfinished_runs": backlog and backlog.failed_runs + backlog.crashed_runs,
+            "dead_letters": backlog and backlog.dead_letters,
+        }
+        return Response(200, [("Content-Type", JSON_TYPE)], to_json(found))
 
     async def slow(self, _request: Request, query: Query) -> Response:
         """Serve `GET /v1/slow`: the recent slow requests, newest first."""

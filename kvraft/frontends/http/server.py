@@ -198,6 +198,7 @@ class HttpServer:
         self._routes: dict[str, Route] = {
             "/v1/watch": watches.stream,
             "/v1/slow": partial(self._for_users, metrics.slow),
+            "/v1/activity": partial(self._for_users, metrics.activity),
             "/metrics": metrics.answer,
             "/livez": self._livez,
             "/readyz": self._readyz,

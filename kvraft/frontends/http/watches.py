@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
 
@@ -189,4 +190,9 @@ def _event_json(event: watch_pb2.Event) -> dict[str, Any]:
     }
     if event.HasField("previous"):
         found["previous"] = entry_json(event.previous)
+    if event.time_ms:
+        time = datetime.fromtimestamp(event.time_ms / 1000, UTC)
+        found["time"] = time.isoformat(timespec="milliseconds")
+    if event.user:
+        found["user"] = event.user
     return found

@@ -43,6 +43,8 @@ def test_changes_as_json(kvraft, node):
         "value": "a",
         "mod_revision": 2,
         "previous": None,
+        "time": None,
+        "user": None,
     }
     assert (second["value"], second["previous"]["value"]) == ("b", "a")
     assert (third["type"], third["mod_revision"], third["previous"]["value"]) == ("delete", 5, "b")

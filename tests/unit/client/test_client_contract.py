@@ -7,7 +7,16 @@ import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
 import kvraft_client
-from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft.v1 import (
+    access_pb2,
+    backlog_pb2,
+    cluster_pb2,
+    kv_pb2,
+    lease_pb2,
+    lock_pb2,
+    session_pb2,
+    watch_pb2,
+)
 from kvraft_client import errors, rpc
 
 METHODS = [each for each in vars(rpc).values() if isinstance(each, rpc.Method)]
@@ -15,7 +24,16 @@ METHODS = [each for each in vars(rpc).values() if isinstance(each, rpc.Method)]
 
 def described(path):
     service, _, method = path.lstrip("/").rpartition("/")
-    for module in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2):
+    for module in (
+        kv_pb2,
+        lease_pb2,
+        lock_pb2,
+        cluster_pb2,
+        session_pb2,
+        watch_pb2,
+        access_pb2,
+        backlog_pb2,
+    ):
         found = module.DESCRIPTOR.services_by_name.get(service.removeprefix("kvraft.v1."))
         if found is not None:
             return found.FindMethodByName(method)
@@ -39,6 +57,8 @@ def test_only_repeatable_methods_are_marked_as_such():
     assert repeatable == {
         "Get",
         "List",
+        "History",
+        "ListDeadLetters",
         "KeepAlive",
         "Describe",
         "Status",

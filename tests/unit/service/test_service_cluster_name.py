@@ -7,12 +7,21 @@ from service_node import ScriptedNode
 from service_wire import Wire, failing
 
 from kvraft.api.services import SERVICES
-from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft.v1 import (
+    access_pb2,
+    backlog_pb2,
+    cluster_pb2,
+    kv_pb2,
+    lease_pb2,
+    lock_pb2,
+    session_pb2,
+    watch_pb2,
+)
 
 pytestmark = pytest.mark.asyncio
 
 SHOP, BANK = ((("kvraft-cluster", name),) for name in ("shop", "bank"))
-FILES = (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2, access_pb2)
+FILES = (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2, access_pb2, backlog_pb2)
 METHODS = [
     (f"/{service.full_name}/{method.name}", method)
     for file in FILES

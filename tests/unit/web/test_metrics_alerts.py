@@ -186,6 +186,13 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "6m",
     ),
     "KvraftLockStuck": (gauge("locks_too_long", 1), "9m", "11m"),
+    "KvraftUnfinishedRuns": (
+        gauge("unfinished_runs", 0, ',state="failed"')
+        | gauge("unfinished_runs", 1, ',state="crashed"'),
+        "4m",
+        "6m",
+    ),
+    "KvraftDeadLetters": (gauge("dead_letters", 1), "4m", "6m"),
     "KvraftStranger": (
         {'kvraft_malformed_frames_total{job="kv",instance="a"}': "0x4 1x9"},
         "4m",

@@ -227,16 +227,25 @@ class AsyncQueue:
         Returns:
             True if the item was requeued, or False if no dead letter has this ID.
         """
+        return await self._remove_dead(item_id, requeues=True)
+
+    async def discard(self, item_id: str) -> bool:
+        """Delete an item from the dead-letter list.
+
+        Args:
+            item_id: The item's ID.
+
+        Returns:
+            True if the item was deleted, or False if no dead letter has this ID.
+        """
+        return await self._remove_dead(item_id, requeues=False)
+
+    async def _remove_dead(self, item_id: str, *, requeues: bool) -> bool:
         async for entry in self._kv.list(f"{self._prefix}/dead/{item_id}/"):
-            moved = await self._kv.txn(
-                when=exists(entry.key),
-                then=[
-                    operations.delete(entry.key),
-                    operations.delete(self._layout.error(item_id)),
-                    self.item(entry.value, item_id),
-                ],
-            )
-            return moved.succeeded
+            changes = [operations.delete(entry.key), operations.delete(self._layout.error(item_id))]
+            if requeues:
+                changes.append(self.item(entry.value, item_id))
+            return (await self._kv.txn(when=exists(entry.key), then=changes)).succeeded
         return False
 
     async def _drain(

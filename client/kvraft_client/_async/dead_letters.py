@@ -1,0 +1,40 @@
+"""The dead letters of all queues."""
+# ruff: noqa: ASYNC109 - `timeout` is the time limit of each request
+
+from collections.abc import AsyncIterator
+
+from kvraft.v1 import backlog_pb2
+from kvraft_client._async.caller import Caller
+from kvraft_client.answers import DeadLetter
+from kvraft_client.requests import Data, as_prefix, as_range
+from kvraft_client.rpc import LIST_DEAD_LETTERS
+
+
+class DeadLetterMethods:
+    """Finds dead letters without knowing the queues."""
+
+    _caller: Caller
+
+    async def dead_letters(
+        self, prefix: Data = "", *, timeout: float | None = None
+    ) -> AsyncIterator[DeadLetter]:
+        """Yield the items that have used all their attempts, of every `Queue`.
+
+        Args:
+            prefix: Include only the queues whose keys have this prefix.
+            timeout: Time limit in seconds for each page.
+        """
+        start = as_prefix(prefix)
+        stem = start.rstrip(b"\xff")
+        end = stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+        request = backlog_pb2.ListDeadLettersRequest(ranges=[as_range(start, end)])
+        while True:
+            page = (await self._caller.call(LIST_DEAD_LETTERS, request, timeout=timeout)).result
+            for each in page.letters:
+                key = each.entry.key.decode(errors="replace")
+                queue, _, item_id, attempts = key.rsplit("/", 3)
+                error = each.error.value.decode(errors="replace")
+                yield DeadLetter(queue, item_id, int(attempts), each.entry.value, error)
+            if not page.HasField("next"):
+                return
+            request.after = page.next

@@ -1,0 +1,175 @@
+"""An index of the work that waits for an operator: unfinished runs and dead letters.
+
+The Python client keeps both as ordinary keys, in layouts that all its releases share. The index
+reads every key name once, and then follows the history. It works in short steps beside the path of
+a write, and only after a scrape or a listing has asked for it.
+"""
+
+import asyncio
+import json
+import re
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final, Literal, NamedTuple
+
+from sortedcontainers import SortedDict, SortedSet
+
+from kvraft.core.commands import Fence
+from kvraft.core.machine import StateMachine
+
+STEP_KEYS: Final = 1_000
+"""Number of key names, of events and of running runs that one step examines."""
+STEP_PAUSE_S: Final = 0.005
+"""Pause between two steps while the index is not current."""
+IDLE_PAUSE_S: Final = 1.0
+
+# -- The client's layouts
+
+RUNS: Final = b"kvraft/once/"
+RESOLVED: Final = (b'{"state": "done"', b'{"state": "again"')
+"""The beginnings of nearly all records. Such a record is not parsed, because it may be large."""
+UNFINISHED_MAX_BYTES: Final = 64 << 10
+"""An unfinished run has no result yet, so a larger value is not the record of one."""
+RELEVANT: Final = re.compile(b"/(?:once|dead|errors)/")
+DEAD: Final = re.compile(rb"(.*)/dead/([^/]+)/[0-9]+", re.DOTALL)
+ERROR: Final = re.compile(rb"(.*)/errors/([^/]+)", re.DOTALL)
+
+
+class Run(NamedTuple):
+    """A run that has not completed."""
+
+    state: Literal["running", "failed", "crashed"]
+    fence: Fence | None = None
+    """The lock that the run's process holds while it is alive."""
+
+
+def run_at(machine: StateMachine, key: bytes) -> Run | None:
+    """Return the run whose record has this key, unless the record is absent, foreign or final."""
+    entry = machine.get(key)
+    if entry is None or entry.value.startswith(RESOLVED) or len(entry.value) > UNFINISHED_MAX_BYTES:
+        return None
+    try:
+        record = json.loads(entry.value.decode())
+        state, token, lock = record["state"], record.get("token"), record.get("lock", "").encode()
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        return None
+    if state == "failed":
+        return Run("failed")
+    if state != "running" or type(token) is not int or not 0 < token < 1 << 63:
+        return None
+    fence = Fence(lock or key.removeprefix(RUNS).rpartition(b"/")[0], token)
+    return Run("running" if machine.holds(fence.lock, token) else "crashed", fence)
+
+
+def error_key(key: bytes) -> bytes | None:
+    """Return the key of a dead letter's error, or None if `key` is not named like a dead letter."""
+    found = DEAD.fullmatch(key)
+    return None if found is None else b"%b/errors/%b" % found.groups()
+
+
+# -- The index
+
+
+class BacklogCounts(NamedTuple):
+    failed_runs: int
+    crashed_runs: int
+    dead_letters: int
+
+
+class BacklogIndex:
+    def __init__(self, machine: Callable[[], StateMachine]) -> None:
+        """`machine` returns the current state, which changes when a snapshot is installed."""
+        self._machine = machine
+        self.runs = SortedDict()
+        """The state, "failed" or "crashed", by the key of the run's record."""
+        self.letters = SortedSet()
+        self._states: Counter[str] = Counter()
+        self._running: OrderedDict[bytes, Fence] = OrderedDict()
+        """The runs in progress, in the order in which their locks are checked."""
+        self._revision = 0
+        """The revision up to which the history has been followed."""
+        self._unread: bytes | None = b""
+        """The first key whose name has not been read yet; None if all have been."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopped = False
+        self._stepped = asyncio.Event()
+
+    def counts(self) -> BacklogCounts | None:
+        """Take one step, and return the counts unless the index is still being built."""
+        self._tick()
+        if self._unread is not None:
+            return None
+        return BacklogCounts(self._states["failed"], self._states["crashed"], len(self.letters))
+
+    async def catch_up(self) -> None:
+        """Wait until the index has reached the node's present revision."""
+        revision = self._machine().revision
+        self._tick()
+        while (self._unread is not None or self._revision < revision) and not self._is_stopped:
+            await self._stepped.wait()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._tick()
+
+    def _tick(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self._is_stopped:
+            pause_s = IDLE_PAUSE_S if self.step() else STEP_PAUSE_S
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._tick)
+        self._stepped.set()
+        self._stepped.clear()
+
+    def step(self) -> bool:
+        """Do a bounded amount of work, and return whether the index is current."""
+        machine = self._machine()
+        if self._revision < machine.compacted_revision:  # the missed changes are unknown
+            self._revision, self._unread = machine.revision, b""
+            for collection in (self.runs, self.letters, self._states, self._running):
+                collection.clear()
+        if self._revision < machine.revision:
+            changed, self._revision = machine.changed_keys(self._revision, STEP_KEYS)
+            self._examine(machine, changed)
+        if self._unread is not None:
+            keys = machine.key_names(self._unread, STEP_KEYS)
+            self._unread = keys[-1] + b"\0" if len(keys) == STEP_KEYS else None
+            self._examine(machine, keys)
+        for key, fence in list(islice(self._running.items(), STEP_KEYS)):
+            self._running.move_to_end(key)
+            if not machine.holds(fence.lock, fence.token):  # losing a lock changes no key
+                self._note_run(machine, key)
+        return self._unread is None and self._revision == machine.revision
+
+    def _examine(self, machine: StateMachine, keys: Iterable[bytes]) -> None:
+        for key in set(filter(RELEVANT.search, keys)):
+            if key.startswith(RUNS):
+                self._note_run(machine, key)
+            elif (error := ERROR.fullmatch(key)) is None:
+                self._note_letter(machine, key)
+            else:
+                item = b"%b/dead/%b/" % error.groups()
+                for dead in machine.key_names(item, 1):
+                    self._note_letter(machine, dead)
+
+    def _note_run(self, machine: StateMachine, key: bytes) -> None:
+        self._running.pop(key, None)
+        if key in self.runs:
+            self._states[self.runs.pop(key)] -= 1
+        run = run_at(machine, key)
+        if run is None:
+            return
+        if run.fence is not None and run.state == "running":
+            self._running[key] = run.fence
+        else:
+            self.runs[key] = run.state
+            self._states[run.state] += 1
+
+    def _note_letter(self, machine: StateMachine, key: bytes) -> None:
+        """Index a key if it has an error, without which it only resembles a dead letter."""
+        error = error_key(key)
+        if error is not None and machine.get(key) and machine.get(error):
+            self.letters.add(key)
+        else:
+            self.letters.discard(key)
