@@ -12,10 +12,14 @@ import hashlib
 import hmac
 import secrets
 from asyncio import sleep
+from bisect import insort
 from collections import deque
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv6Address
+from operator import attrgetter
 from time import monotonic
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
@@ -80,13 +84,43 @@ class _Attempt(NamedTuple):
     token: "asyncio.Future[bytes | None]"
 
 
+class _Job(NamedTuple):
+    failures: int
+    password: bytes
+    salt: bytes
+    token: "asyncio.Future[bytes]"
+
+
+class _Hasher:
+    """Hashes one password at a time on a thread. Addresses with fewer failures are served first."""
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "passwords")
+        self._jobs: list[_Job] = []
+        self._task: asyncio.Task[None] | None = None
+
+    async def derive(self, password: bytes, salt: bytes, failures: int = 0) -> bytes:
+        job = _Job(failures, password, salt, asyncio.get_running_loop().create_future())
+        insort(self._jobs, job, key=attrgetter("failures"))
+        if len(self._jobs) > QUEUED_HASHES:
+            _fail(self._jobs.pop().token, _overloaded())
+        self._task = self._task or asyncio.create_task(self._run())
+        return await job.token
+
+    async def _run(self) -> None:
+        hash_on_thread = partial(asyncio.get_running_loop().run_in_executor, self._thread)
+        while self._jobs:
+            _, password, salt, token = self._jobs.pop(0)
+            await _fulfil(token, partial(hash_on_thread, derive_token, password, salt))
+        self._task = None
+
+
 class Passwords:
-    """Hashes and verifies the passwords of one node's callers, on one thread."""
+    """Hashes and verifies the passwords of one node's callers."""
 
     def __init__(self, cost: Cost = COST) -> None:
         self._cost = cost
-        self._thread = ThreadPoolExecutor(1, "passwords")
-        self._hashing = 0
+        self._hasher = _Hasher()
         self._secret = secrets.token_bytes(KEY_BYTES)
         self._nobody = Password(self._new_salt(), b"")
         self._tokens: dict[bytes, bytes] = {}
@@ -105,7 +139,7 @@ class Passwords:
         given, salt = password.encode(), self._new_salt()
         if not 0 < len(given) <= PASSWORD_BYTES:
             raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
-        return Password(salt, token_digest(await self._derive(given, salt)))
+        return Password(salt, token_digest(await self._hasher.derive(given, salt)))
 
     async def verify(
         self, caller: str, name: str, password: str, stored: Password | None, wait_s: float
@@ -138,8 +172,8 @@ class Passwords:
             task = asyncio.create_task(self._serve(label, queue))
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
-        if len(queue) == QUEUED_LOGINS and not (oldest := queue.popleft().token).done():
-            oldest.set_exception(_overloaded())
+        if len(queue) == QUEUED_LOGINS:
+            _fail(queue.popleft().token, _overloaded())
         queue.append(attempt)
 
     async def _serve(self, label: object, queue: deque[_Attempt]) -> None:
@@ -149,23 +183,17 @@ class Passwords:
         the same address.
         """
         while queue:
-            if (attempt := queue.pop()).token.done():
-                continue
-            try:
-                token = await self._check(attempt)
-            except Exception as error:  # noqa: BLE001 - `verify` raises it
-                if not attempt.token.done():
-                    attempt.token.set_exception(error)
-            else:
-                if not attempt.token.done():
-                    attempt.token.set_result(token)
+            attempt = queue.pop()
+            await _fulfil(attempt.token, partial(self._check, attempt))
         del self._queues[label]
 
     async def _check(self, attempt: _Attempt) -> bytes | None:
         source, name, password, stored, _ = attempt
         fingerprint = hmac.digest(self._secret, stored.salt + password, "sha256")
         try:
-            token = self._tokens.get(fingerprint) or await self._derive(password, stored.salt)
+            token = self._tokens.get(fingerprint) or await self._hasher.derive(
+                password, stored.salt, self._recent_failures(source)
+            )
         except CallError:  # the error reveals that this is not a remembered password
             await sleep(DELAYS_S[-1])
             raise
@@ -177,26 +205,36 @@ class Passwords:
             await sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
         return None
 
+    def _recent_failures(self, subject: str | bytes) -> int:
+        count, last = self._failures.get(subject, (0, 0.0))
+        return count if monotonic() - last < FORGET_S else 0
+
     def _count(self, subject: str | bytes) -> int:
         """Record a failure, and return the number of recent failures."""
-        now = monotonic()
-        count, last = self._failures.get(subject, (0, now))
-        count = count + 1 if now - last < FORGET_S else 1
-        _remember(self._failures, subject, (count, now))
+        count = self._recent_failures(subject) + 1
+        _remember(self._failures, subject, (count, monotonic()))
         return count
-
-    async def _derive(self, password: bytes, salt: bytes) -> bytes:
-        if self._hashing > QUEUED_HASHES:
-            raise _overloaded()
-        self._hashing += 1
-        try:
-            loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._thread, derive_token, password, salt)
-        finally:
-            self._hashing -= 1
 
     def _new_salt(self) -> bytes:
         return bytes(self._cost) + secrets.token_bytes(SALT_BYTES)
+
+
+async def _fulfil(future: "asyncio.Future[Any]", work: Callable[[], Awaitable[object]]) -> None:
+    """Pass the outcome of `work` to a future. Work that has begun outlasts a cancellation."""
+    if future.done():
+        return
+    try:
+        result = await work()
+    except Exception as error:  # noqa: BLE001 - the future's owner raises it
+        _fail(future, error)
+    else:
+        if not future.done():
+            future.set_result(result)
+
+
+def _fail(future: "asyncio.Future[Any]", error: Exception) -> None:
+    if not future.done():
+        future.set_exception(error)
 
 
 def _remember(table: dict[Any, Any], key: object, value: object) -> None:

@@ -17,9 +17,9 @@ from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
 from kvraft.api.refusals import REASONS
 from kvraft.api.requests import Unreadable
 from kvraft.api.watches import HistoryTurns
-from kvraft.core.commands import Reason
+from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.watches import Change, Message, Watcher
+from kvraft.replica.watches import Change, Message, Watcher, WatchSpec
 
 NO_WATCH: Final = -1
 """The watch ID of a refusal, and of a progress report for all watches of a stream."""
@@ -129,20 +129,13 @@ class WatchStream:
         # Like etcd, start without a read barrier: clients write without awaiting the confirmation.
         revision, watch_id = self._gateway.revision, creation.watch_id or self._choose_id()
         start = creation.start or revision + 1
-        if start < self._gateway.oldest_etcd_watch:
-            await self._create_compacted(watch_id, revision)
-            return
         try:
-            watcher = await self._gateway.watch(
-                self._context,
-                creation.spec,
-                start,
-                progress_ms=self._calls.limits.etcd_progress_ms,
-                notify=partial(self._on_news, watch_id),
-            )
+            watcher = await self._open(watch_id, creation.spec, start)
         except CallError as error:
-            if error.reason is Reason.COMPACTED:  # while the caller's rights were being checked
-                await self._create_compacted(watch_id, revision)
+            if error.reason is Reason.COMPACTED:
+                # clientv3 would lose the compacted revision if one response said both things.
+                await self._respond(watch_id, revision, created=True)
+                await self._report_compacted(watch_id)
             elif error.reason in REASONS:
                 await self._refuse(_cancel_reason(error))
             elif error.reason is Reason.OVERLOAD:
@@ -155,10 +148,15 @@ class WatchStream:
         self._ready[watch_id] = None
         await self._respond(watch_id, revision, created=True)
 
-    async def _create_compacted(self, watch_id: int, revision: int) -> None:
-        """Send two responses, because clientv3 would lose the compacted revision in one."""
-        await self._respond(watch_id, revision, created=True)
-        await self._report_compacted(watch_id)
+    async def _open(self, watch_id: int, spec: WatchSpec, start: int) -> Watcher:
+        gateway, progress_ms = self._gateway, self._calls.limits.etcd_progress_ms
+        if start < gateway.oldest_etcd_watch:
+            await gateway.gatekeeper.require(self._context, spec.need())
+            raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, "the start is compacted")
+        notify = partial(self._on_news, watch_id)
+        return await gateway.watch(
+            self._context, spec, start, progress_ms=progress_ms, notify=notify
+        )
 
     def _choose_id(self) -> int:
         while self._next_id in self._watches:

@@ -308,11 +308,15 @@ async def test_a_lease_names_its_keys_only_to_their_readers(store, lines, monkey
     ],
 )
 async def test_a_watch_without_the_right_is_refused_in_the_words_of_go(store, user, end, reason):
-    _, ann, _ = await store.close()
+    root, ann, _ = await store.close()
+    await store.do("kv/put", root, key=b64("b"))
+    await store.do("kv/compaction", root, revision=2)
+    stream = store.watch({"ann": ann}.get(user, user or ""))
 
-    refusal = await create(store.watch({"ann": ann}.get(user, user or "")), b"b", end)
-    assert (refusal.watch_id, refusal.created, refusal.canceled) == (-1, True, True)
-    assert refusal.cancel_reason == f"rpc error: code = {reason}"
+    for start in (0, 1):
+        refusal = await create(stream, b"b", end, start_revision=start)
+        assert (refusal.watch_id, refusal.created, refusal.canceled) == (-1, True, True)
+        assert refusal.cancel_reason == f"rpc error: code = {reason}"
 
 
 async def test_a_revocation_cancels_only_the_watches_that_have_lost_their_right(store):

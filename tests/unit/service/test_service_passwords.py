@@ -197,16 +197,29 @@ async def test_hanging_up_does_not_make_the_remembered_password_quick_to_guess(b
 async def test_hashes_run_one_at_a_time_from_a_bounded_queue(bench):
     assert await bench.login("right")
     bench.may_hash.clear()
-    count = passwords.QUEUED_HASHES + 2
+    running = bench.login("guess", ELSEWHERE, "nobody")
+    await bench.until(lambda: len(bench.hashes) == 2)
+    count = passwords.QUEUED_HASHES + 1
     *queued, excess = (bench.login("guess", f"198.51.100.{n}:1", f"u{n}") for n in range(count))
 
     with pytest.raises(CallError) as raised:
         await excess
     assert (raised.value.reason, bench.delays) == (Reason.OVERLOAD, [1])
     assert await bench.login("right")
-    assert len(bench.hashes) <= 2
+    assert len(bench.hashes) == 2
     bench.may_hash.set()
-    assert set(await asyncio.gather(*queued)) == {None}
+    assert set(await asyncio.gather(running, *queued)) == {None}
+
+
+async def test_a_first_login_overtakes_the_guesses_of_many_addresses(bench):
+    def guess_from_everywhere():
+        return [bench.login("guess", f"198.51.100.{n}:1") for n in range(passwords.QUEUED_HASHES)]
+
+    await asyncio.gather(*guess_from_everywhere())
+    bench.hashes.clear()
+    await asyncio.gather(*guess_from_everywhere(), bench.login("right"), return_exceptions=True)
+
+    assert bench.hashes[0][0] == b"right"
 
 
 @pytest.mark.parametrize(
