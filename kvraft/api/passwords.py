@@ -124,7 +124,7 @@ class Passwords:
         self._secret = secrets.token_bytes(KEY_BYTES)
         self._nobody = Password(self._new_salt(), b"")
         self._tokens: dict[bytes, bytes] = {}
-        """The tokens of recent successful logins, by the fingerprint of their salt and password."""
+        """The tokens of recent successful logins and of new passwords, by their fingerprints."""
         self._regulars: dict[tuple[str, bytes], None] = {}
         """The addresses and names of recent successful logins. Each pair has its own queue."""
         self._failures: dict[str | bytes, tuple[int, float]] = {}
@@ -139,7 +139,9 @@ class Passwords:
         given, salt = password.encode(), self._new_salt()
         if not 0 < len(given) <= PASSWORD_BYTES:
             raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
-        return Password(salt, token_digest(await self._hasher.derive(given, salt)))
+        token = await self._hasher.derive(given, salt)
+        _remember(self._tokens, self._fingerprint(given, salt), token)
+        return Password(salt, token_digest(token))
 
     async def verify(
         self, caller: str, name: str, password: str, stored: Password | None, wait_s: float
@@ -189,7 +191,7 @@ class Passwords:
 
     async def _check(self, attempt: _Attempt) -> bytes | None:
         source, name, password, stored, _ = attempt
-        fingerprint = hmac.digest(self._secret, stored.salt + password, "sha256")
+        fingerprint = self._fingerprint(password, stored.salt)
         try:
             token = self._tokens.get(fingerprint) or await self._hasher.derive(
                 password, stored.salt, self._recent_failures(source)
@@ -214,6 +216,9 @@ class Passwords:
         count = self._recent_failures(subject) + 1
         _remember(self._failures, subject, (count, monotonic()))
         return count
+
+    def _fingerprint(self, password: bytes, salt: bytes) -> bytes:
+        return hmac.digest(self._secret, salt + password, "sha256")
 
     def _new_salt(self) -> bytes:
         return bytes(self._cost) + secrets.token_bytes(SALT_BYTES)

@@ -69,7 +69,7 @@ class Bench:
 @pytest_asyncio.fixture
 async def bench(monkeypatch):
     bench = Bench(monkeypatch)
-    bench.stored = await bench.passwords.hash("right")
+    bench.stored = await Passwords(CHEAP).hash("right")
     bench.hashes.clear()
     yield bench
     bench.may_hash.set()
@@ -124,6 +124,9 @@ async def test_a_remembered_password_ends_with_a_new_one(bench):
     bench.stored = await bench.passwords.hash("new")
 
     assert await bench.login("right") is None
+    bench.hashes.clear()
+    assert await bench.login("new")
+    assert bench.hashes == []
 
 
 async def test_an_unknown_name_costs_the_same_hashes_and_delays(bench):
