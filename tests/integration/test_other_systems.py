@@ -129,7 +129,7 @@ def test_a_stale_pid_file_on_macos_stops_no_other_process(tmp_path):
 
 @pytest.mark.parametrize("in_memory", [False, True])
 def test_the_client_and_its_integrations_work(system, in_memory):
-    system.environment["KVRAFT_TEST_LIBRARIES"] = "celery.beat tzlocal"
+    system.environment["KVRAFT_TEST_LIBRARIES"] = "apscheduler.schedulers.base celery.beat"
     if in_memory:
         system.environment["KVRAFT_ENDPOINTS"] = "memory:"
 
