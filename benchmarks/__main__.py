@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.progress import Progress as Bars
 
 from benchmarks import (
+    access,
     checker,
     failover,
     hot_key,
@@ -44,6 +45,7 @@ PARTS: dict[str, Part] = {
     "failover": failover.run,
     "outage": outage.run,
     "writes": writes.run,
+    "access": access.run,
     **{name: partial(side_by_side.run, [name]) for name in side_by_side.CASES},
     "memory": memory.run,
     "memory-peers": memory_peers.run,

@@ -44,6 +44,7 @@ FIGURES = {
         ),
     },
     "writes": {"put, 1 callers", "put, 16 callers"},
+    "access": {"CPU time of a put with access control on, 64 callers"},
     "memory": {
         "resident, no keys",
         "resident, 500 keys of 256 B",

@@ -11,6 +11,7 @@ from kvraft.api.errors import CallError
 from kvraft.api.needs import ANY_USER
 from kvraft.api.requests import ReadOptions
 from kvraft.api.services import Services
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     SAFE,
@@ -86,6 +87,9 @@ class Watches:
         If `seconds` pass without a change, return the revision up to which the key is unchanged.
         """
         await self._require_seen(request, after)
+        keeper, context = self._services.gatekeeper, self._context(request)
+        if keeper.would_refuse(context, need := Grant.of_key(Verb.READ, key)):
+            await keeper.require(context, need)  # a short wait could end before the watch's check
         through = after
 
         async def see(data: bytes) -> None:
@@ -98,7 +102,7 @@ class Watches:
         wanted = watch_pb2.WatchRequest(key=key, start_revision=after + 1)
         try:
             async with asyncio.timeout(seconds):
-                await self._watch(wanted, self._context(request), see)
+                await self._watch(wanted, context, see)
         except _ChangedError:
             return None
         except TimeoutError:
