@@ -2,8 +2,10 @@
 
 import random
 
+import pytest
+
 from kvraft.consensus.interface import Role
-from kvraft.core.commands import LeaseGrant, Put
+from kvraft.core.commands import LeaseGrant, Put, decode_entry
 from kvraft.core.limits import ApplyLimits
 from kvraft.replica.leadership import Ticker
 from kvraft.replica.limits import ReplicaLimits
@@ -126,3 +128,16 @@ def test_a_leader_that_is_elected_again_stamps_nothing_before_its_own_entry(rig)
     outcome = rig.submit(Put(b"k", b"v"))
     rig.tick()
     assert (rig.consensus.proposed, outcome) == ([], [])
+
+
+@pytest.mark.parametrize(("version", "unix_ms"), [(4, 0), (5, 1_800_000_000_500)])
+def test_entries_have_a_wall_clock_time_once_all_nodes_can_decode_it(rig, version, unix_ms):
+    machine = rig.replica.machine
+    machine.version = machine._next_version = version
+    rig.submit(Put(b"k", b"v"))
+    payloads, apply = [], rig.replica.apply
+    rig.replica.apply = lambda index, payload: payloads.append(payload) or apply(index, payload)
+    rig.tick()
+    rig.consensus.commit()
+    assert {decode_entry(payload).unix_ms for payload in payloads} == {unix_ms}
+    assert machine.history_after(1, 1)[0].unix_ms == unix_ms
