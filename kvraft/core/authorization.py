@@ -103,7 +103,7 @@ client's right before they submit one for it. Other commands of nodes use `Acces
 """
 
 _OF_NODE = Rights(NODE.user, NODE.credential, compile_grants(()))
-_OF_ONE_KEY = frozenset({Put, EtcdPut, CompareAndSet, Update})
+_OF_ONE_KEY: frozenset[Any] = frozenset({Put, EtcdPut, CompareAndSet, Update})
 _NODE_ID = NODE.credential
 READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
