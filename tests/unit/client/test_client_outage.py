@@ -233,6 +233,10 @@ def test_a_discovering_client_without_calls_stops_dialing(endpoint, seen, monkey
         assert "dial" not in seen
 
 
+@pytest.mark.skipif(
+    "opentelemetry" in grpc.aio.insecure_channel.__module__,
+    reason="with interceptors, gRPC's own call objects form reference cycles",
+)
 @pytest.mark.asyncio
 async def test_failed_calls_leave_no_call_objects():
     """Each one would keep its channel reconnecting until a garbage collection."""

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.storage import disk
+from kvraft import platforms
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import UnreadableFile, WrongDirectory
@@ -176,7 +176,7 @@ def test_uncached_reads_take_any_offset_and_size(tmp_path, monkeypatch, has_dire
     content = bytes(range(251)) * 50
     (tmp_path / "file").write_bytes(content)
     if not has_direct_reads:
-        monkeypatch.setattr(disk, "_read_direct", failing_with(errno.EINVAL))
+        monkeypatch.setattr(os, "preadv", failing_with(errno.EINVAL))
 
     for offset, size in (0, 1), (4_095, 2), (5_000, 9_000), (len(content), 5), (20_000, 5):
         got = OsDisk().read_uncached(str(tmp_path / "file"), offset, size)
@@ -184,7 +184,7 @@ def test_uncached_reads_take_any_offset_and_size(tmp_path, monkeypatch, has_dire
 
 
 def test_an_error_of_the_device_is_damage(monkeypatch):
-    monkeypatch.setattr(disk, "_read_direct", failing_with(errno.EIO))
+    monkeypatch.setattr(platforms, "read_direct", failing_with(errno.EIO))
 
     with pytest.raises(UnreadableFile, match=r"file is damaged at offset 9: .*Input/output error"):
         OsDisk().read_uncached("file", 9, 1)
