@@ -10,6 +10,7 @@ from random import Random
 from time import process_time
 from unittest.mock import patch
 
+from core_callers import CallerPair, CallerTraffic
 from core_etcd import HISTORY_BYTES, EtcdPair, EtcdTraffic
 from core_pair import Pair, name_of
 from core_traffic import PASSED_MS, Traffic, some_limits
@@ -24,6 +25,8 @@ SMALL_PIECES = {
     "kvraft.core.locks.PLACE_ENTRIES": 1,
     "kvraft.core.machine.PLACE_ENTRIES": 1,
     "kvraft_chaos.model.locks.PLACE_ENTRIES": 1,
+    "kvraft.core.quotas.QUOTA_COUNTED_KEYS": 2,
+    "kvraft_chaos.model.quotas.QUOTA_COUNTED_KEYS": 2,
 }
 """Small limits, so that short runs reach them."""
 OPERATIONS_A_SEED = 10_000
@@ -65,11 +68,14 @@ class Campaign:
 class EtcdCampaign(Campaign):
     """A run in which most mutations are commands of etcd's API."""
 
+    parts = EtcdPair, EtcdTraffic
+
     def __init__(self, seed):
         self.random = Random(seed)
         limits = replace(some_limits(self.random), history_bytes=self.random.choice(HISTORY_BYTES))
-        self.pair = EtcdPair(limits)
-        self.traffic = EtcdTraffic(self.pair.model)
+        pair, traffic = self.parts
+        self.pair = pair(limits)
+        self.traffic = traffic(self.pair.model)
 
     def move(self):
         """Make one random move, which may also be a restore from a backup."""
@@ -78,13 +84,20 @@ class EtcdCampaign(Campaign):
         return super().move()
 
 
+class AccessCampaign(EtcdCampaign):
+    """A run in which commands have callers, whose rights keep changing."""
+
+    parts = CallerPair, CallerTraffic
+
+
 def main():
     parser = ArgumentParser(description=__doc__)
     parser.add_argument("--operations", type=int, default=1_000_000)
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--etcd", action="store_true", help="include the commands of etcd's API")
+    parser.add_argument("--access", action="store_true", help="also include users and quotas")
     asked = parser.parse_args()
-    campaign = EtcdCampaign if asked.etcd else Campaign
+    campaign = AccessCampaign if asked.access else EtcdCampaign if asked.etcd else Campaign
     for name, size in SMALL_PIECES.items():
         patch(name, size).start()
     answers, seed = Counter(), asked.first_seed

@@ -25,8 +25,8 @@ class Pair:
     def apply(self, commands, *, gap=1, passed_ms=None):
         # A stamp from behind (a new leader's base may lie below) must not turn time back.
         stamp = None if passed_ms is None else self.model.now_ms + passed_ms - 1
-        entry = decode_entry(encode_entry(Entry(stamp, tuple(commands))))
         index = self.machine.index + gap
+        entry = decode_entry(encode_entry(Entry(stamp, tuple(commands), unix_ms=index % 7)))
         told = list(map(without_messages, self.machine.apply(index, entry)))
         expected = self.model.apply(index, entry)
         for command, one, other in zip(entry.commands, told, expected, strict=True):
@@ -89,7 +89,8 @@ class Pair:
         assert machine.lease_count == len(granted)
         deadlines = [lease.deadline_ms for lease in model.leases.values()]
         deadlines += [place.until_ms for place in model.places if place.until_ms < NEVER]
-        next_ms = model.now_ms if model.grantable else min(deadlines, default=None)
+        has_work = model.grantable or model.quotas.uncounted
+        next_ms = model.now_ms if has_work else min(deadlines, default=None)
         assert machine.next_deadline_ms() == next_ms
         ttls = [lease.ttl_ms for lease in model.leases.values()]
         assert machine.smallest_ttl_ms() == min(ttls, default=None)

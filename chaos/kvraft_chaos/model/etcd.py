@@ -24,7 +24,7 @@ from kvraft.core.etcd_commands import (
 from kvraft.core.limits import COMPARED_BYTES, COMPARED_PER_TOUCHED, ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.results import EtcdResult, KeyValue, LeaseResult
 from kvraft_chaos.model.locks import CHOSEN_IDS
-from kvraft_chaos.model.state import EtcdStep, Lease, bytes_of
+from kvraft_chaos.model.state import EtcdStep, bytes_of
 from kvraft_chaos.model.values import FIELDS, Refusal
 from kvraft_chaos.model.writes import Writes
 
@@ -165,7 +165,7 @@ class Etcd(Writes):
             lease_id = ETCD_LEASE_IDS + self.cluster_id // 4 + self.choose_id()
         if lease_id < CHOSEN_IDS:
             self.next_lease_id = max(self.next_lease_id, lease_id + 1)
-        self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit=False, is_etcd=True)
+        self.begin_lease(lease_id, ttl_ms, is_etcd=True)
         return LeaseResult(lease_id, ttl_ms, ttl_ms)
 
     def compact(self, command: Compact) -> EtcdResult:

@@ -40,6 +40,8 @@ class Session:
     """An open session."""
 
     used_ms: int
+    owner: int = 0
+    """The ID of the user that owns the session, or 0."""
     first_unacked: int = 1
     outcomes: dict[int, Outcome] = field(default_factory=dict)
 
@@ -50,7 +52,10 @@ class Identities:
 
     next_session_id: int = 1
     sessions: dict[int, Session] = field(default_factory=dict)
-    keys: dict[bytes, Outcome] = field(default_factory=dict)
+    keys: dict[tuple[bytes, int], Outcome] = field(default_factory=dict)
+    """The responses by idempotency key and user ID, oldest first. The ID 0 stands for no user."""
+    user_id: int = 0
+    """The ID of the user whose command is being applied, or 0."""
     obsolete: list[tuple[int, int]] = field(default_factory=list)
     """Stored responses that no client can request any more. They are freed gradually, and until
     then they count towards the limit on stored responses.
@@ -79,13 +84,13 @@ class Identities:
             del self.keys[key]
         self.obsolete = sorted(self.obsolete)[budget:]
 
-    def open(self, now_ms: int, limits: ApplyLimits) -> Result:
+    def open(self, now_ms: int, limits: ApplyLimits, owner: int) -> Result:
         """Open a session."""
         if len(self.sessions) >= limits.sessions:
             return refused(Reason.TOO_MANY_SESSIONS)
         session_id = self.next_session_id
         self.next_session_id += 1
-        self.sessions[session_id] = Session(now_ms)
+        self.sessions[session_id] = Session(now_ms, owner)
         return SessionResult(session_id)
 
     def close(self, session_id: int) -> Result:
@@ -104,7 +109,7 @@ class Identities:
         Returns the stored response or a rejection, or None if the request is new and must be
         executed.
         """
-        found = self._look_up(identity, now_ms, limits)
+        found = self._look_up(identity, content, now_ms, limits)
         if not isinstance(found, Outcome):
             return found
         if found.result is None:
@@ -120,7 +125,7 @@ class Identities:
         if isinstance(identity, SessionRequestId):
             self.sessions[identity.session_id].outcomes[identity.sequence] = outcome
         else:
-            self.keys[identity.key] = outcome
+            self.keys[identity.key, self.user_id] = outcome
 
     def resolve(
         self, identity: RequestId, revision: int, now_ms: int, limits: ApplyLimits
@@ -129,7 +134,7 @@ class Identities:
 
         If the request has not arrived yet, record that it must never be applied.
         """
-        found = self._look_up(identity, now_ms, limits)
+        found = self._look_up(identity, None, now_ms, limits)
         if isinstance(found, Refused):
             return found
         if found is None:
@@ -140,7 +145,7 @@ class Identities:
         return Resolved(kept, found.revision, omitted)
 
     def _look_up(
-        self, identity: RequestId, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, content: object, now_ms: int, limits: ApplyLimits
     ) -> Outcome | Refused | None:
         if isinstance(identity, SessionRequestId):
             session = self.sessions.get(identity.session_id)
@@ -155,10 +160,22 @@ class Identities:
                 return refused(Reason.OVERLOAD)
             found = session.outcomes.get(identity.sequence)
         else:
-            found = self.keys.get(identity.key)
+            found = self._of_key(identity.key, content)
         if found is None and self.count() >= limits.outcome_records:
             return refused(Reason.OVERLOAD)
         return found
+
+    def _of_key(self, key: bytes, content: object) -> Outcome | None:
+        """Return the user's own response, or one without a user.
+
+        A request without a user also finds the responses of all users, and prefers its own content.
+        """
+        found = self.keys.get((key, self.user_id)) or self.keys.get((key, 0))
+        if found or self.user_id:
+            return found
+        others = [outcome for (each, _), outcome in self.keys.items() if each == key]
+        same = [each for each in others if content and repr(each.content) == repr(content)]
+        return next(iter(same or others), None)
 
     def _drop(self, session_id: int, end: int | None) -> None:
         """Schedule a session's stored responses for deletion.

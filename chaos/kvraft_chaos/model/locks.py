@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
+from kvraft.core.access_commands import Mode, Verb
 from kvraft.core.commands import (
     Acquire,
     Attach,
@@ -89,9 +90,12 @@ class Locks(State):
             raise Refusal(Reason.LEASE_NOT_FOUND)
         return RevokeResult(command.lease_id, self.end(command.lease_id, Cause.REVOKED))
 
-    def begin_lease(self, lease_id: int, ttl_ms: int, *, implicit: bool = False) -> None:
-        """Add a lease."""
-        self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit)
+    def begin_lease(
+        self, lease_id: int, ttl_ms: int, *, implicit: bool = False, is_etcd: bool = False
+    ) -> None:
+        """Add a lease. The lease of a key's TTL has no owner."""
+        owner = 0 if implicit else self.user_id
+        self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit, is_etcd, owner)
 
     def end(self, lease_id: int, cause: Cause) -> int:
         """Remove a lease, its lock requests and its keys. Return the number of deleted keys."""
@@ -159,6 +163,9 @@ class Locks(State):
         A lock that becomes free in the process is never granted to a request that is also expiring.
         """
         leases, places = self.due()
+        for place in [each for each in places if self.cannot_confirm(each)]:
+            self.confirm_place(place)
+            places.remove(place)
         own = {place.lease_id for place in places if place.own_lease}
         self.ending_leases, self.ending_places = own | set(leases), set(places)
         self.expired = leases
@@ -171,6 +178,18 @@ class Locks(State):
                 ending = Ending.TIMED_OUT if timed_out else Ending.UNATTENDED
                 self.end_place(place, ending, Cause.EXPIRED)
         self.ending_leases, self.ending_places = set(), set()
+
+    def cannot_confirm(self, place: Place) -> bool:
+        """Whether access control may keep a holder from confirming its grant."""
+        is_anonymous = place.user is None and self.access.mode == Mode.ON
+        return bool(place.tokens) and (is_anonymous or self.has_lost_right(place))
+
+    def has_lost_right(self, place: Place) -> bool:
+        """Whether the credential of a lock request no longer allows its locks."""
+        if place.user is None or self.access.mode != Mode.ON:
+            return False
+        now = self.access.principal(place.user.caller)
+        return now is None or not now.may_each(Verb.LOCK, place.names)
 
     def due(self) -> tuple[list[int], list[Place]]:
         """Return the expired leases and lock requests, oldest first.
@@ -273,6 +292,9 @@ class Locks(State):
                 head = queue[0]
                 ending = head in self.ending_places or head.lease_id in self.ending_leases
                 if ending or not self.could_hold(head):
+                    break
+                if self.has_lost_right(head):
+                    head.wait_until_ms = self.now_ms
                     break
                 self.grants_left -= len(head.names)
                 self.grant_place(head)
@@ -412,6 +434,7 @@ class Locks(State):
         attached_until_ms = now_ms + self.limits.attach_ms
         number = self.next_number()
         place = Place(number, command, lease_id, wait_until_ms, attached_until_ms, now_ms)
+        place.user = self.caller
         self.places.append(place)
         if free:
             self.grant_place(place)
@@ -513,7 +536,7 @@ class Locks(State):
 
     def attach_place(self, place: Place) -> None:
         """Extend the keepalive deadline of a waiting lock request."""
-        if not place.tokens:
+        if not (place.tokens or self.has_lost_right(place)):
             place.attached_until_ms = self.now_ms + self.limits.attach_ms
 
     def confirm(self, command: Confirm) -> AcquireResult:
@@ -542,19 +565,21 @@ class Locks(State):
         If the request has not arrived yet, record it as released, so that it cannot be granted
         later.
         """
-        if command.key is None:
-            assert command.fence is not None
-            place = self.holder(command.fence)
-        else:
-            place = self.place_of(command.key)
-            if place is None and self.ending_of(command.key) is None:
-                self.check_memory()
-                number = self.next_number()
-                self.remember(number, command.key, Ending.RELEASED, self.limits.ended_ms)
+        place = self.released(command)
+        if place is None and command.key is not None and self.ending_of(command.key) is None:
+            self.check_memory()
+            self.remember(self.next_number(), command.key, Ending.RELEASED, self.limits.ended_ms)
         if place is None or (command.unless_confirmed and place.attached_until_ms == NEVER):
             return ReleaseResult(False)
         self.end_place(place, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
         return ReleaseResult(True)
+
+    def released(self, command: Release) -> Place | None:
+        """Return the active lock request that a release names, or None."""
+        if command.key is not None:
+            return self.place_of(command.key)
+        assert command.fence is not None
+        return self.holder(command.fence)
 
     # -- Queries
 

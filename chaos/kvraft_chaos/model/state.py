@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvraft.core.commands import Acquire, GuardPrefix, Member, SetInvariant
+from kvraft.core.commands import Acquire, GuardPrefix, Member, Reason, SetInvariant
 from kvraft.core.etcd_commands import EtcdOperation
 from kvraft.core.history import Cause, Event, Revision
 from kvraft.core.keyspace import Record
@@ -13,7 +13,9 @@ from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import LockChange
 from kvraft.core.results import Ending, KeyValue
 from kvraft.core.versions import FIRST_VERSION
+from kvraft_chaos.model.access import Directory, Principal
 from kvraft_chaos.model.identities import Identities
+from kvraft_chaos.model.quotas import Quotas
 from kvraft_chaos.model.values import Documents
 
 EVENT_BYTES = 200
@@ -30,6 +32,8 @@ class Lease:
     """Whether the lease was created by a write with a TTL. Such a lease is removed with its key."""
     is_etcd: bool = False
     """Whether the lease was granted through etcd's API, so that it creates no revision itself."""
+    owner: int = 0
+    """The ID of the user that owns the lease, or 0."""
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +48,8 @@ class Place:
     since_ms: int
     tokens: tuple[int, ...] = ()
     """One fencing token for each lock. The tuple is empty while the request waits."""
+    user: Principal | None = None
+    """The caller that the request belongs to. Its grants may be out of date."""
 
     @property
     def names(self) -> tuple[bytes, ...]:
@@ -85,6 +91,15 @@ class EtcdStep(NamedTuple):
     """The entries that a range read, a put replaced, or a delete removed."""
 
 
+class Audited(NamedTuple):
+    """A command that was denied, or that tried to change users, roles, the mode or quotas."""
+
+    position: int
+    reason: Reason | None
+    is_denial: bool = False
+    is_dry_run: bool = False
+
+
 @dataclass(eq=False)
 class State:
     """The reference model's state, in plain dictionaries and lists.
@@ -106,6 +121,10 @@ class State:
     entries: dict[bytes, KeyValue] = field(default_factory=dict)
     invariants: dict[tuple[bytes, bool], SetInvariant] = field(default_factory=dict)
     identities: Identities = field(default_factory=Identities)
+    access: Directory = field(default_factory=Directory)
+    directories: list[Directory] = field(default_factory=lambda: [Directory()])
+    """Every value that `access` has had, by its revision."""
+    quotas: Quotas = field(default_factory=Quotas)
 
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
@@ -141,12 +160,18 @@ class State:
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)
     """The IDs of the leases that expired while the last log entry was applied."""
+    audit: list[Audited] = field(default_factory=list)
+    unix_ms: int = 0
     grants_left: int = 0
     ending_leases: set[int] = field(default_factory=set)
     ending_places: set[Place] = field(default_factory=set)
 
     # The following fields describe the command that is being applied.
     events: list[tuple[bytes, Record | None, Record | None]] = field(default_factory=list)
+    caller: Principal | None = None
+    """The command's caller, if it has a valid one."""
+    session_owner: int = 0
+    """The user ID to which the command's session must belong, or 0 without a valid caller."""
     entries_before: dict[bytes, KeyValue] = field(default_factory=dict)
     fenced: set[bytes] = field(default_factory=set)
     """The exclusive locks for which the current command has presented a valid fencing token."""
@@ -154,6 +179,11 @@ class State:
     compared: int = 0
     written_bytes: int = 0
     documents: Documents = field(default_factory=lambda: Documents(0))
+
+    @property
+    def user_id(self) -> int:
+        """The ID of the user whose command is being applied, or 0."""
+        return self.caller.user_id if self.caller else 0
 
     def change(self, key: bytes, entry: KeyValue | None) -> None:
         """Write a key as part of the pending revision, or delete the key if `entry` is None."""
@@ -167,8 +197,9 @@ class State:
         if not self.events:
             return
         self.revision += 1
+        user = self.caller.caller.user if self.caller else ""
         events = tuple(Event(*event, cause) for event in self.events)
-        change = Revision(self.revision, self.now_ms, events)
+        change = Revision(self.revision, self.now_ms, events, user, self.unix_ms)
         self.events = []
         self.changes.append(change)
         self.history.append(change)

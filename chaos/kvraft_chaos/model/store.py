@@ -10,11 +10,13 @@ from typing import Any
 
 from kvraft.core import commands as c
 from kvraft.core import etcd_commands as etcd
+from kvraft.core.access_commands import ANONYMOUS, NODE, AccessCommand, AddToken, Mode, SetQuota
 from kvraft.core.commands import Reason
 from kvraft.core.conditions import Condition
 from kvraft.core.history import Cause
 from kvraft.core.limits import REVISION_LEAP
 from kvraft.core.results import (
+    AccessResult,
     LimitsResult,
     MarkerResult,
     MemberResult,
@@ -25,21 +27,24 @@ from kvraft.core.results import (
     Result,
     UpgradeResult,
 )
-from kvraft.core.versions import HELD
-from kvraft_chaos.model.etcd import Etcd
+from kvraft.core.versions import ACCESS_SINCE, HELD
+from kvraft_chaos.model.access import Principal
+from kvraft_chaos.model.callers import Callers, concealed
 from kvraft_chaos.model.identities import Identities, Outcome, refused
 from kvraft_chaos.model.replies import trimmed
+from kvraft_chaos.model.state import Audited
 from kvraft_chaos.model.values import Documents, Refusal
 
 
-class Model(Etcd):
+class Model(Callers):
     """The reference implementation of the state machine, which tests compare with the real one."""
 
     def apply(self, index: int, entry: c.Entry) -> list[Result]:
         """Apply a log entry: advance the time, process expiries, then execute each command."""
         self.index = index
         self.now_ms = max(self.now_ms, entry.stamp_ms or 0)
-        self.changes, self.revisions, self.lock_changes = [], [], []
+        self.unix_ms = entry.unix_ms if self.version >= ACCESS_SINCE else 0
+        self.changes, self.revisions, self.lock_changes, self.audit = [], [], [], []
         self.identities.age_out(self.now_ms, self.limits, len(entry.commands))
         self.forget_ended(len(entry.commands))
         self.grants_left = self.limits.grants_per_entry
@@ -47,8 +52,9 @@ class Model(Etcd):
         results, self.etcd_steps = [], []
         for command in entry.commands:
             self.etcd_steps.append(())
-            results.append(self.answer(command))
+            results.append(self.admit(command))
             self.revisions.append(self.revision)
+        self.quotas.count(self.entries)
         self.postpone_grants()
         self.version = self.next_version
         self.forget_history()
@@ -67,13 +73,43 @@ class Model(Etcd):
         self.forgotten, self.history_bytes = len(self.history), 0
         self.compacted, self.floor = self.revision, -1
 
+    def admit(self, command: c.Command) -> Result:
+        """Execute a command in the name of its caller, unless access control refuses it."""
+        if not isinstance(command, c.As):
+            return self.denial(command) or self.answer(command)
+        caller, mode = command.caller, self.access.mode
+        node = Principal(NODE, NODE.credential, ())
+        self.caller = principal = node if caller == NODE else self.access.principal(caller)
+        self.identities.user_id = self.user_id
+        is_in_node_session = principal and command.in_node_session
+        self.session_owner = node.user_id if is_in_node_session else self.user_id
+        result = self.denial(command)
+        if result is None and isinstance(command.command, c.Configure | c.MemberDisk):
+            result = refused(Reason.INVALID)
+        result = result or self.answer(command.command)
+        self.caller, self.session_owner, self.identities.user_id = None, 0, 0
+        return concealed(result, principal) if principal and mode == Mode.ON else result
+
+    def denial(self, command: c.Command) -> Refused | None:
+        """Return the error of a denied command. An allowed command claims what has no owner."""
+        mode = self.access.mode
+        try:
+            for claim in self.authorize(command):
+                claim()
+        except Refusal as refusal:
+            if mode != Mode.OFF:
+                position, is_dry_run = len(self.revisions), mode == Mode.DRY_RUN
+                self.audit.append(Audited(position, refusal.reason, True, is_dry_run))
+            return refused(refusal.reason) if mode == Mode.ON else None
+        return None
+
     def answer(self, command: c.Command) -> Result:
         """Execute a command, or return its stored result if it is a duplicate."""
         match command:
             case c.Request():
                 return self.request(command)
             case c.SessionOpen():
-                return self.identities.open(self.now_ms, self.limits)
+                return self.identities.open(self.now_ms, self.limits, self.session_owner)
             case c.SessionClose(session_id):
                 return self.identities.close(session_id)
             case c.Resolve(identity):
@@ -108,6 +144,7 @@ class Model(Etcd):
             result: Result | None = None if condition is None else self.unmet(condition)
             if result is None:
                 result = self.do(command)
+                self.quotas.check(self.entries_before, self.entries)
                 self.end_revision(Cause.FENCED if fences else Cause.REQUEST)
         except Refusal as refusal:
             self.entries, self.leases, self.next_lease_id = before
@@ -117,6 +154,8 @@ class Model(Etcd):
 
     def do(self, command: c.Command) -> Result:
         """Dispatch a command to its handler."""
+        if isinstance(command, AccessCommand):
+            return self.change_access(command)
         by_type: dict[type, Callable[[Any], Result]] = {
             c.Put: self.put,
             c.CompareAndSet: self.compare_and_set,
@@ -148,6 +187,22 @@ class Model(Etcd):
             etcd.Compact: self.compact,
         }
         return by_type[type(command)](command)
+
+    def change_access(self, command: AccessCommand) -> AccessResult:
+        """Change users, roles, the mode or a quota."""
+        position, first_id = len(self.revisions), self.access.next_id
+        try:
+            if isinstance(command, SetQuota):
+                self.quotas.set(command, self.entries, self.limits)
+            else:
+                caller = self.caller.caller if self.caller else ANONYMOUS
+                self.access = self.access.changed(command, caller)
+                self.directories[self.access.revision :] = [self.access]
+        except Refusal as refusal:
+            self.audit.append(Audited(position, refusal.reason))
+            raise
+        self.audit.append(Audited(position, None))
+        return AccessResult(self.access.revision, first_id if isinstance(command, AddToken) else 0)
 
     # -- The cluster
 

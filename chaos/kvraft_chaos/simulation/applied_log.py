@@ -22,6 +22,7 @@ from kvraft.core.commands import (
     Resolve,
     Txn,
     decode_entry,
+    unwrapped,
 )
 from kvraft.core.frozen import state_hash
 from kvraft.core.history import Revision
@@ -223,7 +224,7 @@ def is_repeated(command: Command, result: Result) -> bool:
     """Whether the server skipped a mutation because its request ID was a duplicate or was no longer
     valid.
     """
-    if not isinstance(command, Request):
+    if not isinstance(unwrapped(command), Request):
         return False
     if isinstance(result, Replayed):
         return True
@@ -359,9 +360,10 @@ _NOTHING = (Refused, Unmet, Replayed)
 
 
 def bare(command: Command) -> Command:
-    """Return the mutation inside a request, without the request ID, condition and fencing
+    """Return the mutation inside a request, without the caller, request ID, condition and fencing
     tokens.
     """
+    command = unwrapped(command)
     return command.mutation if isinstance(command, Request) else command
 
 

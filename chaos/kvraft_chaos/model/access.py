@@ -1,0 +1,234 @@
+"""The reference model of users, roles, credentials and the access mode.
+
+A `Directory` is immutable, so that checks can keep the rights of any earlier log entry.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from kvraft.core import access_commands as a
+from kvraft.core import limits
+from kvraft.core.access_commands import RECOVERY, ROOT, Caller, Grant, Mode, Verb
+from kvraft.core.commands import Reason
+from kvraft_chaos.model.values import Refusal
+
+BUILT_IN = {
+    "admin": frozenset({Grant(Verb.ADMIN)}),
+    "operator": frozenset({Grant(Verb.OPERATE), Grant(Verb.SEE)}),
+    "viewer": frozenset({Grant(Verb.READ), Grant(Verb.SEE)}),
+}
+FIRST_KEY = b"\0"
+
+
+class Proof(NamedTuple):
+    """A credential. `secret` is the name in a certificate, or a token's or password's digest."""
+
+    credential_id: int
+    secret: str | bytes
+    is_password: bool = False
+
+    @property
+    def is_token(self) -> bool:
+        """Whether `AddToken` added the credential."""
+        return isinstance(self.secret, bytes) and not self.is_password
+
+
+class Person(NamedTuple):
+    """A user."""
+
+    user_id: int
+    enabled: bool = True
+    roles: frozenset[str] = frozenset()
+    proofs: tuple[Proof, ...] = ()
+
+
+class Principal(NamedTuple):
+    """A valid caller with the grants of all its roles."""
+
+    caller: Caller
+    user_id: int
+    grants: tuple[Grant, ...]
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether the caller may do everything."""
+        return Grant(Verb.ADMIN) in self.grants
+
+    def may(self, need: Grant) -> bool:
+        """Whether a whole range is granted. An empty range needs the grant on its start.
+
+        A gap can begin only at the start of the range, or where a grant ends.
+        """
+        start, end = max(need.start, FIRST_KEY), need.end
+        mine = [each for each in self.grants if each.verb == need.verb]
+        ends = [each.end for each in mine if each.end and _within(each.end, start, end)]
+        return self.is_admin or all(
+            any(_within(name, each.start, each.end) for each in mine) for name in (start, *ends)
+        )
+
+    def may_each(self, verb: Verb, names: Iterable[bytes]) -> bool:
+        """Whether a verb is granted on each of some keys or lock names."""
+        return all(self.may(Grant.of_key(verb, name)) for name in names)
+
+
+def _within(name: bytes, start: bytes, end: bytes | None) -> bool:
+    return start <= name and (end is None or name < end)
+
+
+def _require(condition: object, reason: Reason) -> None:
+    if not condition:
+        raise Refusal(reason)
+
+
+@dataclass(frozen=True, slots=True)
+class Directory:
+    """The users, the roles and the mode."""
+
+    mode: Mode = Mode.OFF
+    users: Mapping[str, Person] = field(default_factory=dict)
+    roles: Mapping[str, frozenset[Grant]] = field(default_factory=dict)
+    next_id: int = 1
+    revision: int = 0
+
+    def principal(self, caller: Caller) -> Principal | None:
+        """Return a caller with its rights, or None if the caller is not valid."""
+        if caller == RECOVERY:
+            return Principal(caller, caller.credential, (Grant(Verb.ADMIN),))
+        user = self.users.get(caller.user)
+        if user and user.enabled and any(caller.credential == it[0] for it in user.proofs):
+            return self._with_rights(caller, user)
+        return None
+
+    def identify(self, secret: str | bytes) -> Caller | None:
+        """Return the caller that a certificate name or a digest belongs to."""
+        for name, user in self.users.items():
+            for proof in user.proofs:
+                if proof.secret == secret:
+                    return Caller(name, proof.credential_id)
+        return None
+
+    def read_refusal(self, caller: Caller, needs: Iterable[Grant]) -> Reason | None:
+        """Return the reason why a read or a watch is refused, or None."""
+        if self.mode != Mode.ON:
+            return None
+        principal = self.principal(caller)
+        if principal is None:
+            return Reason.UNAUTHENTICATED
+        return None if all(map(principal.may, needs)) else Reason.PERMISSION_DENIED
+
+    def _with_rights(self, caller: Caller, user: Person) -> Principal:
+        roles = {**BUILT_IN, **self.roles, ROOT: BUILT_IN["admin"]}
+        grants = tuple(grant for role in user.roles for grant in roles[role])
+        return Principal(caller, user.user_id, grants)
+
+    def _is_admin(self, user: Person) -> bool:
+        return self._with_rights(a.ANONYMOUS, user).is_admin
+
+    # -- Changes
+
+    def changed(self, command: a.RightsCommand, caller: Caller) -> "Directory":
+        """Return the directory after a command, or raise Refusal."""
+        after = self._planned(command, caller)
+        users, roles = after.users.values(), after.roles.values()
+        secrets = [proof.secret for user in users for proof in user.proofs]
+        _require(len(set(secrets)) == len(secrets), Reason.CREDENTIAL_EXISTS)
+        sizes = [(len(users), limits.USERS), (len(roles), limits.ROLES)]
+        sizes += [(len(user.roles), limits.ROLES_PER_USER) for user in users]
+        sizes += [(len(user.proofs), limits.CREDENTIALS_PER_USER) for user in users]
+        for grants in roles:
+            size = sum(len(each.start + (each.end or b"")) for each in grants)
+            sizes += [(len(grants), limits.GRANTS_PER_ROLE), (size, limits.ROLE_BYTES)]
+        _require(all(size <= limit for size, limit in sizes), Reason.ACCESS_LIMIT)
+        admins = [user for user in users if user.enabled and user.proofs and after._is_admin(user)]  # noqa: SLF001 - same class
+        _require(admins or after.mode != Mode.ON, Reason.LOCKOUT)
+        return self if after == self else replace(after, revision=self.revision + 1)
+
+    def _planned(self, command: a.RightsCommand, caller: Caller) -> "Directory":
+        match command:
+            case a.AddUser(name, roles, certificates, password):
+                _require(name not in self.users, Reason.USER_EXISTS)
+                change = a.ChangeUser(name, None, roles, (), certificates, password=password)
+                added = self._with_user(name, Person(self.next_id), 1)
+                return added._change_user(change)  # noqa: SLF001 - same class
+            case a.ChangeUser():
+                return self._change_user(command)
+            case a.DeleteUser(name):
+                self._user(name)
+                return replace(self, users={n: it for n, it in self.users.items() if n != name})
+            case a.AddToken() | a.RevokeToken():
+                return self._change_tokens(command)
+            case a.SetAccess(mode, for_root):
+                if mode == Mode.ON:
+                    self._check_switch(caller, for_root=for_root)
+                return replace(self, mode=mode)
+            case _:
+                return self._change_role(command)
+
+    def _user(self, name: str) -> Person:
+        _require(name in self.users, Reason.USER_NOT_FOUND)
+        return self.users[name]
+
+    def _with_user(self, name: str, user: Person, new_ids: int = 0) -> "Directory":
+        return replace(self, users={**self.users, name: user}, next_id=self.next_id + new_ids)
+
+    def _change_user(self, command: a.ChangeUser) -> "Directory":
+        user, password = self._user(command.name), command.password
+        _require(user.roles >= set(command.revoke_roles), Reason.ROLE_NOT_GRANTED)
+        _require({ROOT, *BUILT_IN, *self.roles} >= set(command.grant_roles), Reason.ROLE_NOT_FOUND)
+        secrets = {proof.secret for proof in user.proofs}
+        _require(secrets >= set(command.remove_certificates), Reason.CREDENTIAL_NOT_FOUND)
+        proofs = [
+            proof
+            for proof in user.proofs
+            if proof.secret not in command.remove_certificates
+            and not (proof.is_password and (password or command.remove_password))
+        ]
+        next_id = self.next_id
+        for name in command.add_certificates:
+            if all(proof.secret != name for proof in proofs):
+                proofs.append(Proof(next_id, name))
+                next_id += 1
+        if password:
+            proofs.append(Proof(next_id, password.digest, is_password=True))
+            next_id += 1
+        roles = user.roles - set(command.revoke_roles) | set(command.grant_roles)
+        enabled = user.enabled if command.enabled is None else command.enabled
+        changed = Person(user.user_id, enabled, roles, tuple(proofs))
+        return self._with_user(command.name, changed, next_id - self.next_id)
+
+    def _change_tokens(self, command: a.AddToken | a.RevokeToken) -> "Directory":
+        if isinstance(command, a.AddToken):
+            user = self._user(command.user)
+            proofs = (*user.proofs, Proof(self.next_id, command.digest))
+            return self._with_user(command.user, user._replace(proofs=proofs), 1)
+        for name, user in self.users.items():
+            kept = [it for it in user.proofs if not (it.is_token and it[0] == command.token_id)]
+            if len(kept) < len(user.proofs):
+                return self._with_user(name, user._replace(proofs=tuple(kept)))
+        raise Refusal(Reason.CREDENTIAL_NOT_FOUND)
+
+    def _change_role(self, command: a.SetRole | a.ChangeRole | a.DeleteRole) -> "Directory":
+        name, roles = command.name, dict(self.roles)
+        if isinstance(command, a.SetRole) and command.must_be_new:
+            _require(name not in {*roles, *BUILT_IN}, Reason.ROLE_EXISTS)
+        _require(name not in BUILT_IN, Reason.INVALID)
+        if isinstance(command, a.SetRole):
+            return replace(self, roles=roles | {name: frozenset(command.grants)})
+        _require(name in roles, Reason.ROLE_NOT_FOUND)
+        if isinstance(command, a.ChangeRole):
+            revoked = roles[name] & set(command.revoke)
+            _require(command.grant or revoked, Reason.PERMISSION_NOT_GRANTED)
+            return replace(self, roles=roles | {name: roles[name] - revoked | set(command.grant)})
+        del roles[name]
+        users = {n: user._replace(roles=user.roles - {name}) for n, user in self.users.items()}
+        return replace(self, roles=roles, users=users)
+
+    def _check_switch(self, caller: Caller, *, for_root: bool) -> None:
+        if for_root:
+            root = self._user(ROOT)
+            _require(self._is_admin(root), Reason.ROLE_NOT_GRANTED)
+            _require(root.enabled and root.proofs, Reason.LOCKOUT)
+        else:
+            principal = self.principal(caller)
+            _require(principal and principal.is_admin, Reason.LOCKOUT)

@@ -1,0 +1,144 @@
+"""The reference model of authorization: denials, owners, and what a caller may learn."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from kvraft.core import commands as c
+from kvraft.core.access_commands import NODE, Verb
+from kvraft.core.commands import Reason
+from kvraft.core.results import PutResult, Replayed, Resolved, Result, TxnResult
+from kvraft_chaos.model.access import Principal
+from kvraft_chaos.model.etcd import Etcd
+from kvraft_chaos.model.identities import refused
+from kvraft_chaos.model.needs import attached_lease, grants_for, parts_of
+from kvraft_chaos.model.replies import entries_of
+from kvraft_chaos.model.state import Place
+from kvraft_chaos.model.values import Refusal
+
+ONLY_OF_NODES = (c.Attach, c.Bootstrap, c.MemberDisk, c.NameCluster)
+OF_NODES = (*ONLY_OF_NODES, c.Configure, c.HashMarker, c.Upgrade)
+"""The commands that need no caller."""
+
+Claim = Callable[[], object]
+"""Makes the caller the owner of a lease, a session or a lock request."""
+
+
+def _permit(condition: object) -> None:
+    if not condition:
+        raise Refusal(Reason.PERMISSION_DENIED)
+
+
+class Callers(Etcd):
+    """Decides whether the present caller may run a command. The methods ignore the mode."""
+
+    def authorize(self, wrapped: c.Command) -> list[Claim]:
+        """Raise Refusal if the command is denied. Return the changes of owners that it causes."""
+        caller = self.caller
+        if not isinstance(wrapped, c.As) and isinstance(wrapped, OF_NODES):
+            return []
+        if caller is None or not isinstance(wrapped, c.As):
+            raise Refusal(Reason.UNAUTHENTICATED)
+        command = wrapped.command
+        parts, claims = list(parts_of(command)), []
+        if caller.caller == NODE:
+            _permit(_is_housekeeping(command))
+        else:
+            _permit(not isinstance(command, ONLY_OF_NODES))
+            _permit(all(caller.may(need) for part in parts for need in grants_for(part)))
+            for part in parts:
+                claims += [] if caller.is_admin else self._use_property(caller, part)
+        for part in parts:
+            if isinstance(part, c.SessionRequestId | c.SessionClose):
+                claims += self._use_session(part.session_id)
+        return claims
+
+    def _use_property(self, caller: Principal, part: object) -> list[Claim]:
+        """Check the leases and lock requests that one part of a command uses."""
+        claims = self._use_lease(caller, attached_lease(part), attaches=True)
+        match part:
+            case c.LeaseKeepAlive(lease_id) | c.LeaseRevoke(lease_id):
+                claims += self._use_lease(caller, lease_id, attaches=False)
+            case c.Acquire() | c.Confirm():
+                claims += self._use_place(caller, self.place_of(part.key), ends_lease=False)
+            case c.Release():
+                _permit(any(grant.verb == Verb.LOCK for grant in caller.grants))
+                claims += self._use_place(caller, self.released(part), ends_lease=part.end_lease)
+        return claims
+
+    def _use_lease(self, caller: Principal, lease_id: int | None, *, attaches: bool) -> list[Claim]:
+        if lease_id is None or (lease := self.leases.get(lease_id)) is None:
+            return []
+        is_private = not (lease.implicit or lease.is_etcd)
+        _permit(not is_private or lease.owner in (0, caller.user_id))
+        if not (attaches and lease.owner == caller.user_id):
+            _permit(caller.may_each(Verb.WRITE, self.keys_of(lease_id)))
+            _permit(all(caller.may_each(Verb.LOCK, it.names) for it in self.places_of(lease_id)))
+        owned = replace(lease, owner=caller.user_id)
+        return [partial(self.leases.update, {lease_id: owned})] if is_private else []
+
+    def _use_place(
+        self, caller: Principal, place: Place | None, *, ends_lease: bool
+    ) -> list[Claim]:
+        if place is None:
+            return []
+        _permit(place.user is None or place.user.user_id == caller.user_id)
+        _permit(caller.may_each(Verb.LOCK, place.names))
+        lease_id = place.lease_id if ends_lease or place.own_lease else None
+        claims = self._use_lease(caller, lease_id, attaches=not ends_lease)
+        return [*claims, partial(setattr, place, "user", caller)]
+
+    def _use_session(self, session_id: int) -> list[Claim]:
+        session = self.identities.sessions.get(session_id)
+        if session is None:
+            return []
+        if session.owner not in (0, self.session_owner):
+            raise Refusal(Reason.SESSION_EXPIRED)
+        return [partial(setattr, session, "owner", self.session_owner)]
+
+
+def _is_housekeeping(command: c.Command) -> bool:
+    """Whether a node may send a command in its own name."""
+    match command:
+        case c.Resolve(identity):
+            return isinstance(identity, c.SessionRequestId)
+        case c.Release():
+            return command.unless_confirmed
+    return isinstance(command, c.SessionOpen | c.SessionClose)
+
+
+# -- Concealment, while the mode is ON
+
+
+def concealed(result: Result, caller: Principal) -> Result:
+    """Return a result without what the caller may not read."""
+    if isinstance(result, Replayed):
+        return replace(result, result=concealed(result.result, caller))
+    if not isinstance(result, Resolved):
+        blind: Result = _with_blind_puts(result, caller, {})
+        return blind
+    if result.result is None or caller.caller == NODE:
+        return result
+    if not _may_know(result.result, caller):
+        return refused(Reason.PERMISSION_DENIED)
+    no_value = {"value": b"", "value_omitted": True}
+    return replace(result, result=_with_blind_puts(result.result, caller, no_value))
+
+
+def _with_blind_puts(result: Any, caller: Principal, more: dict[str, Any]) -> Any:
+    if isinstance(result, TxnResult):
+        parts = [_with_blind_puts(each, caller, more) for each in result.results]
+        return replace(result, results=tuple(parts))
+    if isinstance(result, PutResult) and not caller.may_each(Verb.READ, [result.entry.key]):
+        return PutResult(result.entry._replace(create_revision=0, version=0, **more))
+    return result
+
+
+def _may_know(result: Any, caller: Principal) -> bool:
+    """Whether a caller may read all entries of a stored result, except those that it can put."""
+    if isinstance(result, TxnResult):
+        return all(_may_know(each, caller) for each in (result.unmet, *result.results))
+    keys = [entry.key for entry in entries_of(result)]
+    is_plain_put = isinstance(result, PutResult) and result.previous is None
+    return caller.may_each(Verb.READ, keys) or (is_plain_put and caller.may_each(Verb.WRITE, keys))

@@ -1,0 +1,158 @@
+"""The comparison of the state machine with its model, extended to users, owners and quotas."""
+
+from collections import Counter, deque
+
+from core_etcd import EtcdPair, EtcdTraffic
+from core_pair import name_of
+from core_traffic import KEYS
+from core_traffic_locks import LOCKS
+
+from kvraft.core import commands as c
+from kvraft.core.access_commands import (
+    ANONYMOUS,
+    NODE,
+    RECOVERY,
+    ROOT,
+    AccessCommand,
+    Caller,
+    Grant,
+    Mode,
+    Verb,
+)
+from kvraft.core.limits import RequestLimits
+from kvraft.core.validation import validate
+from kvraft_chaos.model.callers import OF_NODES
+from kvraft_chaos.model.needs import attached_lease, parts_of
+from kvraft_chaos.simulation.access_traffic import ADMIN, ROLES, USERS, AccessCommands
+from kvraft_chaos.simulation.applied_log import bare
+from kvraft_chaos.simulation.chance import Chance
+
+BOUNDS = [b"", b"\0", *KEYS, *LOCKS, b"b\0"]
+
+
+def callers_of(access):
+    """Return a caller for each credential."""
+    users = access.users.items()
+    return [Caller(name, proof.credential_id) for name, user in users for proof in user.proofs]
+
+
+class CallerTraffic(EtcdTraffic):
+    """Sends all commands in the names of users whose rights keep changing."""
+
+    def __init__(self, model):
+        super().__init__(model)
+        self.seen = deque([ANONYMOUS], maxlen=20)
+
+    def command(self, random):
+        self.random = random
+        if random.random() < 0.15:
+            command = self.request_of(self.change())
+            admins = [each for each in callers_of(self.model.access) if each.user == ADMIN]
+            if random.random() < 0.9:
+                return c.As(random.choice([*admins * 3, RECOVERY]), command)
+        else:
+            command = super().command(random)
+        if random.random() < (0.7 if isinstance(command, OF_NODES) else 0.04):
+            return command
+        if random.random() < 0.02:
+            return c.As(NODE, command)
+        return c.As(self.caller_for(command), command, random.random() < 0.03)
+
+    def request_of(self, mutation):
+        if self.random.random() < 0.9:
+            return mutation
+        self.sent.append(c.Request(mutation, identity=self.identity()))
+        return self.sent[-1]
+
+    def copy_of_old(self):
+        old = self.random.choice(self.sent)
+        return c.Resolve(old.identity) if self.random.random() < 0.4 else old
+
+    def change(self):
+        commands = AccessCommands(Chance(self.random.getrandbits(32), ""), self.model, KEYS, LOCKS)
+        if self.random.random() < 0.2:
+            commands.users, commands.roles = [ADMIN, ROOT, *USERS], [ROOT, "viewer", *ROLES]
+        command = commands.change()
+        assert validate(command, RequestLimits()) is None, command
+        return command
+
+    def caller_for(self, command):
+        """Return a caller that is usually valid, and often owns something that the command uses."""
+        random, access = self.random, self.model.access
+        callers = callers_of(access)
+        if not callers or random.random() < 0.05:
+            return random.choice(self.seen)
+        owners = {self.owner_of(part) for part in parts_of(command)}
+        if NODE.credential in owners and random.random() < 0.5:
+            return NODE
+        own = [each for each in callers if access.users[each.user].user_id in owners]
+        self.seen.append(random.choice(own if own and random.random() < 0.8 else callers))
+        return self.seen[-1]
+
+    def owner_of(self, part):
+        model = self.model
+        if isinstance(part, c.SessionRequestId | c.SessionClose):
+            found = model.identities.sessions.get(part.session_id)
+        elif isinstance(part, c.LeaseKeepAlive | c.LeaseRevoke) or attached_lease(part):
+            found = model.leases.get(part.lease_id)
+        elif isinstance(part, c.Release | c.Confirm):
+            place = model.released(part) if isinstance(part, c.Release) else model.place_of(part.key)
+            return place and place.user and place.user.user_id
+        else:
+            return None
+        return found and found.owner
+
+
+class CallerPair(EtcdPair):
+    """Also compares the audit records, users, roles, owners, quotas and the checks for reads."""
+
+    def __init__(self, limits):
+        self.closed = Counter()
+        """How often each answer occurred in an entry that began while the mode was ON."""
+        super().__init__(limits)
+
+    def apply(self, commands, **timing):
+        before = self.model.access
+        results = super().apply(commands, **timing)
+        audit = [
+            (it.position, it.refused and it.refused.reason, it.is_denial, it.is_dry_run)
+            for it in self.machine.audit
+        ]
+        assert audit == self.model.audit, commands
+        assert self.machine.rights_changed == (before != self.model.access)
+        for command, result in zip(commands, results, strict=True):
+            if before.mode == Mode.ON or isinstance(bare(command), AccessCommand):
+                self.closed[name_of(result)] += 1
+        return results
+
+    def check(self, chosen=0):
+        super().check(chosen)
+        machine, model = self.machine, self.model
+        owners = {lease_id: machine.lease_owner(lease_id) for lease_id in model.leases}
+        assert owners == {lease_id: lease.owner for lease_id, lease in model.leases.items()}
+        quotas = model.quotas
+        assert list(machine.quotas()) == [
+            (quota, *quotas.known_use(prefix, model.entries), quotas.uncounted.get(prefix))
+            for prefix, quota in sorted(quotas.limits.items())
+        ]
+        self.check_directory()
+        self.check_reads(Chance(chosen, str(model.index)))
+
+    def check_directory(self):
+        ours, models = self.machine.access, self.model.access
+        assert (ours.mode, ours.revision) == (models.mode, models.revision)
+        assert {name: set(grants) for name, grants in ours.roles.items()} == models.roles
+        assert ours.users.keys() == models.users.keys()
+        for name, user in ours.users.items():
+            proofs = [(it.credential_id, it.proof, it == user.password) for it in user.credentials]
+            assert (user.user_id, user.enabled, set(user.roles), tuple(proofs)) == models.users[name]
+            for _, secret, _ in proofs:
+                assert ours.by_proof(secret) == models.identify(secret)
+
+    def check_reads(self, chance):
+        ours, models = self.machine.access, self.model.access
+        for caller in callers_of(models):
+            principal = models.principal(caller)
+            need = Grant(chance.pick(list(Verb)), chance.pick(BOUNDS), chance.pick([*BOUNDS, None]))
+            is_allowed = principal is not None and principal.may(need)
+            assert (ours.denial(caller, need) is None) == is_allowed, (principal, need)
