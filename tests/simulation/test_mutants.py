@@ -49,7 +49,7 @@ def product():
         for name, value in namespace.items()
         if callable(value)
         or isinstance(value, staticmethod | property | cached_property)
-        or (name.isupper() and isinstance(value, int))
+        or (name.isupper() and isinstance(value, int | dict))
     ]
 
 

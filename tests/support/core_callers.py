@@ -96,7 +96,9 @@ class CallerTraffic(EtcdTraffic):
         elif isinstance(part, c.LeaseKeepAlive | c.LeaseRevoke) or attached_lease(part):
             found = model.leases.get(part.lease_id)
         elif isinstance(part, c.Release | c.Confirm):
-            place = model.released(part) if isinstance(part, c.Release) else model.place_of(part.key)
+            place = (
+                model.released(part) if isinstance(part, c.Release) else model.place_of(part.key)
+            )
             return place and place.user and place.user.user_id
         else:
             return None
@@ -145,7 +147,9 @@ class CallerPair(EtcdPair):
         assert ours.users.keys() == models.users.keys()
         for name, user in ours.users.items():
             proofs = [(it.credential_id, it.proof, it == user.password) for it in user.credentials]
-            assert (user.user_id, user.enabled, set(user.roles), tuple(proofs)) == models.users[name]
+            assert (user.user_id, user.enabled, set(user.roles), tuple(proofs)) == models.users[
+                name
+            ]
             for _, secret, _ in proofs:
                 assert ours.by_proof(secret) == models.identify(secret)
 

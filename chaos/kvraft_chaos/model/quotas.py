@@ -62,6 +62,8 @@ class Quotas:
         """Reject a change that raises a use above its limit."""
         for prefix, quota in self.limits.items():
             uses = self.known_use(prefix, before), use_of(prefix, before), use_of(prefix, after)
-            for limit, known, old, new in zip((quota.max_keys, quota.max_bytes), *uses, strict=True):
+            for limit, known, old, new in zip(
+                (quota.max_keys, quota.max_bytes), *uses, strict=True
+            ):
                 if limit is not None and new > old and known + new - old > limit:
                     raise Refusal(Reason.QUOTA_EXCEEDED)

@@ -148,7 +148,7 @@ class Model(Callers):
                 self.end_revision(Cause.FENCED if fences else Cause.REQUEST)
         except Refusal as refusal:
             self.entries, self.leases, self.next_lease_id = before
-            self.events = []
+            self.events, self.etcd_steps[-1] = [], ()
             return refused(refusal.reason)
         return trimmed(result, self.limits.reply_bytes)
 

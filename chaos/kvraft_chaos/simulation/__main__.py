@@ -11,7 +11,15 @@ from pathlib import Path
 from kvraft_chaos.nemesis.plan import PlanError, read_plan
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.request import known
-from kvraft_chaos.simulation import damage, etcd_frontend, failure_file, members, report
+from kvraft_chaos.simulation import (
+    access_frontend,
+    damage,
+    etcd_frontend,
+    failure_file,
+    members,
+    report,
+)
+from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.damage import DAMAGE
 from kvraft_chaos.simulation.etcd_clients import ETCD
@@ -30,7 +38,12 @@ expose the bug.
 """
 TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""
-COUNTED = {DAMAGE: damage.COUNTED, ETCD: etcd_frontend.COUNTED, MEMBERS: members.COUNTED}
+COUNTED = {
+    ACCESS: access_frontend.COUNTED,
+    DAMAGE: damage.COUNTED,
+    ETCD: etcd_frontend.COUNTED,
+    MEMBERS: members.COUNTED,
+}
 """The events whose totals the report of each scenario includes."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
 """Exit statuses of the simulator. In addition, status 2 means an invalid command line."""
@@ -96,7 +109,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
             "--plan cannot be combined with --mutants, --replay, --workload, --upgrade-from, "
             "--liveness or --keep"
         )
-    has_own_faults = options.workload in (OPERATORS, DAMAGE, MEMBERS)
+    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, MEMBERS)
     if has_own_faults and (options.liveness or options.upgrade_from):
         parser.error(
             f"--workload {options.workload} cannot be combined with --liveness or --upgrade-from, "
@@ -133,9 +146,10 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, ETCD, OPERATORS, DAMAGE, MEMBERS),
+        choices=(*WORKLOADS, ACCESS, ETCD, OPERATORS, DAMAGE, MEMBERS),
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
+        f"{ACCESS} (users whose rights keep changing), "
         f"{ETCD} (requests of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes) or "
         f"{MEMBERS} (membership changes); the default is a random mix of client operations",

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.nemesis.plan import Plan
+from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
@@ -63,8 +64,9 @@ def run_seed(
             return PlannedCampaign(planned, seed, switches).run()
         if workload == OPERATORS:
             return Operators(seed, size, switches).run()
-        if workload == DAMAGE:
-            return DamageCampaign(seed, size, switches, plan).run()
+        if workload in (ACCESS, DAMAGE):
+            campaign = AccessCampaign if workload == ACCESS else DamageCampaign
+            return campaign(seed, size, switches, plan).run()
         if workload == MEMBERS:
             return MembersCampaign(seed, switches, plan).run()
         if liveness:

@@ -8,6 +8,7 @@ mutants with each new feature.
 
 from kvraft_chaos.simulation.mutants import (
     absent,
+    access,
     addresses,
     consensus,
     damage,
@@ -26,6 +27,7 @@ __all__ = [
     "MUTANTS",
     "Mutant",
     "absent",
+    "access",
     "addresses",
     "consensus",
     "damage",

@@ -3,6 +3,7 @@
 from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (
     absent,
+    access,
     addresses,
     clients,
     copies,
@@ -24,6 +25,7 @@ from kvraft_chaos.simulation.schedules import (
 __all__ = [
     "SCHEDULES",
     "absent",
+    "access",
     "addresses",
     "clients",
     "copies",
