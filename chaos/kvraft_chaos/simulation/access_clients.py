@@ -9,7 +9,7 @@ from typing import Final
 
 from kvraft.consensus.settings import Switches
 from kvraft.core import commands as c
-from kvraft.core.access_commands import Mode, SetAccess
+from kvraft.core.access_commands import Mode, SetAccess, SetQuota
 from kvraft.core.conditions import Clause, Operator, Target
 from kvraft.core.results import AcquireResult, LeaseResult
 from kvraft.replica.outcomes import Answer, Denied
@@ -17,7 +17,7 @@ from kvraft.replica.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.access_checks import Secret
 from kvraft_chaos.simulation.access_frontend import TIMEOUT, AccessFrontend, Read
-from kvraft_chaos.simulation.access_traffic import ADMIN, USERS, AccessCommands
+from kvraft_chaos.simulation.access_traffic import ADMIN, MODES, USERS, AccessCommands
 from kvraft_chaos.simulation.campaign import Campaign
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import Answering
@@ -30,14 +30,14 @@ from kvraft_chaos.simulation.world import World
 
 ACCESS: Final = "access"
 """The `--workload` name that selects these clients."""
-HORIZON, QUIET = 4.0, 0.5
+HORIZON, QUIET = 3.0, 0.5
 """Seconds with faults, and seconds without them before the final checks begin."""
 FAULT_SPEED: Final = 2
 """Factor by which faults follow each other and end faster than in other workloads."""
 KEYS: Final = (b"a", b"b", b"ba", b"bb", b"c", b"d")
 LOCKS: Final = (b"x", b"xa", b"y")
 TTLS_MS: Final = (1_000, 2_000, 4_000)
-PAUSE: Final = 0.06
+PAUSE: Final = 0.09
 """Mean interval between two bursts of requests, in seconds."""
 MIX: Final = {"change": 5, "write": 4, "etcd": 3, "lease": 1, "lock": 2, "read": 4, "watch": 2}
 
@@ -57,11 +57,12 @@ class AccessClients(Clients):
         """The credentials that clients have used. Many of them are no longer valid."""
 
     def prepare(self) -> None:
-        """Create the users and roles."""
-        world, give_up_at = self._world, self._world.now + 4 * TIMEOUT
-        while self._changes.missing() and world.now < give_up_at:
-            for command in dict.fromkeys(self._changes.missing() for _ in range(8)):
-                assert command is not None
+        """Create the users and roles. Most runs begin with access control on."""
+        world, model, mode = self._world, self.model.model, self._chance.pick(MODES)
+        give_up_at = world.now + 4 * TIMEOUT
+        while (self._changes.missing() or model.access.mode != mode) and world.now < give_up_at:
+            commands = (self._changes.missing() or SetAccess(mode) for _ in range(8))
+            for command in dict.fromkeys(commands):
                 self._write(ADMIN, command)
             world.run(0.05)
 
@@ -71,9 +72,12 @@ class AccessClients(Clients):
         self._send_burst()
 
     def open_store(self) -> None:
-        """Switch access control off, because the final writes have no credential."""
-        if self.model.model.access.mode != Mode.OFF:
+        """Keep lifting the mode and the quota that would refuse the run's final writes."""
+        model = self.model.model
+        if model.access.mode != Mode.OFF:
             self._write(ADMIN, SetAccess(Mode.OFF))
+        if b"" in model.quotas.limits:
+            self._write(ADMIN, SetQuota(b""))
         self._world.scheduler.after(0.1, self.open_store)
 
     def judge(self) -> None:
@@ -96,7 +100,7 @@ class AccessClients(Clients):
             "read": self._read,
             "watch": self._watch,
         }
-        for _ in range(chance.integer(1, 6)):
+        for _ in range(chance.integer(2, 8)):
             actions[chance.pick(self._kinds)](self._secret())
 
     def _secret(self) -> Secret:
@@ -217,6 +221,11 @@ class AccessCampaign(Campaign):
 
     def _settings(self, drawn: Settings) -> Settings:
         return drawn
+
+    def _boot(self) -> None:
+        for node in self._world.nodes.values():
+            node.start()
+        self._world.run(QUIET)
 
     def _clients(self) -> AccessClients:
         return AccessClients(self._world, self._seed, self._horizon)

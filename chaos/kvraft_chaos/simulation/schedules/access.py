@@ -33,26 +33,27 @@ from kvraft_chaos.simulation.world import World
 
 ANN, BOB = "ann", "bob"
 READ, WRITE, LOCK = (Grant(verb, b"a", b"c") for verb in (Verb.READ, Verb.WRITE, Verb.LOCK))
+REPORTS_S = 1.2
+"""Seconds within which each member has told the leader that its peer port is safe."""
 TOKEN = token_digest(b"a token of Ann")
-PUT = c.Request(c.Put(b"a", b"1"))
+PUT = c.Txn(None, (c.Put(b"a", b"1"),))
 
 SETUP = (
     AddUser(ADMIN, (ADMIN,), (ADMIN,)),
-    SetRole(ANN, (READ, WRITE, LOCK, Grant.of_key(Verb.WRITE, b"blind"), Grant(Verb.WRITE, b"w"))),
+    SetRole(ANN, (READ, WRITE, LOCK, Grant(Verb.WRITE, b"w"))),
     SetRole(BOB, (READ, WRITE, LOCK)),
     AddUser(ANN, (ANN,), (ANN,)),
     AddUser(BOB, (BOB,), (BOB,)),
-    SetAccess(Mode.ON),
 )
 BEFORE_RESTART: tuple[tuple[Secret, c.Command], ...] = (
     (ANN, c.Txn(None, (c.Txn(None, (c.Put(b"c", b"1"),)),))),
     (ANN, EtcdTxn((), (EtcdTxn((), (EtcdPut(b"c", b"1"),)),))),
-    (ANN, c.Request(PUT.mutation, Clause(b"c", Target.EXISTS, Operator.EQ, (False,)))),
+    (ANN, c.Request(c.Delete(b"a"), Clause(b"c", Target.EXISTS, Operator.EQ, (False,)))),
     (ANN, EtcdPut(b"w", b"1", prev_kv=True)),
     (BOB, EtcdDelete(b"a", b"\0")),
-    (ANN, c.Request(c.Put(b"w", b"1"))),
-    (ANN, c.Request(PUT.mutation, identity=c.KeyRequestId(b"shared"))),
-    (BOB, c.Request(PUT.mutation, identity=c.KeyRequestId(b"shared"))),
+    (ANN, c.Txn(None, (c.Put(b"w", b"1"),))),
+    (ANN, c.Request(PUT, identity=c.KeyRequestId(b"shared"))),
+    (BOB, c.Request(PUT, identity=c.KeyRequestId(b"shared"))),
     (ANN, c.LeaseGrant(60_000, 7)),
     (BOB, c.LeaseKeepAlive(7)),
     (ADMIN, SetQuota(b"", max_keys=2)),
@@ -81,6 +82,9 @@ class Store:
         world.until(lambda: all(machine(world, it).version == NEWEST_VERSION for it in world.names))
         for command in SETUP:
             self.write(ADMIN, command)
+        world.run(REPORTS_S)
+        self.write(ADMIN, SetAccess(Mode.ON))
+        assert self.model.access.mode == Mode.ON
 
     def write(self, secret: Secret, command: c.Command, name: str = "B") -> None:
         """Submit a command to a node, and wait for the outcome."""
@@ -100,9 +104,9 @@ class Store:
         """Keep the leader's messages from a node for a while, and then let its requests finish."""
         world = self._world
         world.until(lambda: machine(world, name).index == self.model.index)
-        world.network.cut("A", name)
+        world.network.cut("A", name, noticed=False)
         yield
-        world.network.heal()
+        world.network.heal("A", name)
         world.run(1.0)
         self.frontend.close()
 
