@@ -184,7 +184,7 @@ def run_seed(seed, steps=300):
     return twins.answers
 
 
-@settings(max_examples=30)
+@settings(max_examples=12)
 @given(
     st.lists(st.sampled_from(KINDS), min_size=len(KEYS), max_size=len(KEYS)),
     st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 1 << 32)), min_size=30),

@@ -83,7 +83,7 @@ class Model(Callers):
         self.identities.user_id = self.user_id
         is_in_node_session = principal and command.in_node_session
         self.session_owner = node.user_id if is_in_node_session else self.user_id
-        result = self.denial(command)
+        result: Result | None = self.denial(command)
         if result is None and isinstance(command.command, c.Configure | c.MemberDisk):
             result = refused(Reason.INVALID)
         result = result or self.answer(command.command)
