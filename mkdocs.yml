@@ -54,12 +54,12 @@ nav:
           - recipes/transfer.md
           - recipes/work_queue.md
   - Operations:
-      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, tls.md, members.md]
+      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, tls.md, security.md, members.md]
       - Incidents: [monitoring.md, troubleshooting.md, recovery.md, performance.md]
   - Reference:
       - Python:
           - Client: reference/python.md
-          - Conditions, actions and operations: reference/python-builders.md
+          - Conditions, actions, operations and grants: reference/python-builders.md
           - Integrations: reference/python-integrations.md
           - Recipes: reference/python-recipes.md
           - Testing tools: reference/python-chaos.md

@@ -24,9 +24,11 @@ from kvraft_client import operations, shared
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.elections import state_of
 from kvraft_client._sync.runs import Run
+from kvraft_client.access import Grant
 from kvraft_client.conditions import Condition, exists, mod_revision, value
-from kvraft_client.errors import KvraftError, OutcomeUnknown, SessionExpired
+from kvraft_client.errors import KvraftError, OutcomeUnknown, PermissionDenied, SessionExpired
 from kvraft_client.marks import ended, marker_of
+from kvraft_client.needed_grants import RUNS_LOCKS, add_grants, of_records
 from kvraft_client.operations import Operation
 from kvraft_client.policy.identity import Identity
 from kvraft_client.values import Entry
@@ -239,9 +241,16 @@ class Schedule:
         marker = self.kv.get(marker_of(f"{self.name}/{job}".encode(), at.encode()))
         return marker is not None and state_of(self.kv, marker) == "running"
 
+    def grants(self) -> list[Grant]:
+        """Return the grants that the schedule needs while access control is on."""
+        last, runs = f"{LAST_PREFIX}{self.name}/".encode(), marker_of(self.name.encode(), b"")
+        return [RUNS_LOCKS, *of_records(last, self._state_prefix.encode(), runs)]
+
     def report(self, error: KvraftError | None) -> None:
         """Log when an outage starts or ends. `error` is the last attempt's error, or None."""
         if error is not None and not self.is_unavailable:
+            if isinstance(error, PermissionDenied):
+                add_grants(error, "this schedule", self.grants())
             _LOG.warning(
                 "schedule %r cannot start jobs, and is waiting for the store: %s", self.name, error
             )

@@ -17,7 +17,14 @@ from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Event
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.environment import boot_time
-from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError, Unavailable, WrongType
+from kvraft_client.errors import (
+    AccessDenied,
+    ClientClosed,
+    InvalidRequest,
+    KvraftError,
+    Unavailable,
+    WrongType,
+)
 from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.requests import Data, as_prefix
 
@@ -68,6 +75,9 @@ class Settings(Mapping[str, str]):
     If the settings have never been loaded and the cluster is unavailable, reads block until 5
     seconds after the first attempt to load them. After that, reads immediately return the
     `fallback` values, or raise `Unavailable` if you did not pass `fallback`.
+
+    While access control is on, the client's user needs the right `read` on the prefix. Without it,
+    reads raise `AccessDenied` where they would raise `Unavailable` during an outage.
     """
 
     _copy: "_Copy"
@@ -314,8 +324,10 @@ class _Copy:
     def close(self) -> None:
         """Stop updating the cached values."""
 
-    def unavailable(self) -> Unavailable:
+    def unavailable(self) -> KvraftError:
         text = f"the settings under {self.prefix!r} could not be read"
+        if isinstance(self._error, AccessDenied):
+            return type(self._error)(f"{text}: {self._error}", reason=self._error.reason)
         return Unavailable(f"{text}: {self._error or 'timed out'}")
 
     def _loaded(self, values: dict[str, str]) -> None:
@@ -413,7 +425,10 @@ class _WatchedCopy(_Copy):
         with self._news:
             self._news.wait_for(
                 lambda: (
-                    self._served or self._is_thread_over or (self._error and self.fresh_at > -inf)
+                    self._served
+                    or self._is_thread_over
+                    or (self._error and self.fresh_at > -inf)
+                    or isinstance(self._error, AccessDenied)
                 ),
                 max(0.0, self._started_at + DEFAULT_TIMEOUT_S - boot_time()),
             )

@@ -193,7 +193,7 @@ def test_a_refused_lease_is_lost_in_time_and_spares_its_batch(node, caplog):
             node.store.advance(250)
             until(lambda at=renewed_at: kept.lease.renewed_at > at)
         assert refused.held
-        assert "lacks the right lock on 'a'" in caplog.text
+        assert f"lease {refused.lease.id} expires in" in caplog.text
         node.store.advance(refused.lease.remaining_s)
         assert refused.lost.wait(TIMEOUT_S)
         assert node.admin.describe_lock("a").holders, "the client gives up before the store"

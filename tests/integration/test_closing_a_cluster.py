@@ -1,0 +1,227 @@
+"""Three real nodes: from open to closed under traffic, and docs/security.md as it is shown."""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from command_line import kvraft
+from processes import start
+from waiting import until
+
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.readiness import wait_until_ready
+from kvraft.config import PORT_STEP
+from kvraft_chaos.machine import free_base_port
+from kvraft_client import Client, PermissionDenied, Unauthenticated
+from kvraft_client.testing import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/security.md").read_text()
+BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE, re.MULTILINE | re.DOTALL)
+USERS, DRY_RUN, ON, NODES, REVOKE, RANDOM, RECOVER, QUOTAS = BLOCKS
+TIMEOUT_S = 60.0
+
+
+class Traffic:
+    """Threads that repeat one kind of work each. Any failed call fails the test."""
+
+    def __init__(self):
+        self.rounds, self.stop, self.futures = {}, threading.Event(), []
+
+    def repeat(self, pool, name, work):
+        def run():
+            while not self.stop.wait(0.02):
+                work(self.rounds[name])
+                self.rounds[name] += 1
+
+        self.rounds[name] = 0
+        self.futures.append(pool.submit(run))
+
+    def goes_on(self):
+        """Wait until every thread has begun and finished more rounds."""
+        wanted = {name: done + 3 for name, done in self.rounds.items()}
+
+        def is_done():
+            for each in self.futures:
+                assert not each.done(), each.exception()
+            return all(self.rounds[name] >= wanted[name] for name in wanted)
+
+        until(is_done, TIMEOUT_S)
+
+
+@contextmanager
+def traffic_of(kv, name):
+    """Run writes, a watch, locks and leases; hold a lock and a lease from start to end."""
+    traffic, counter = Traffic(), f"app/{name}/counter"
+
+    def write(number):  # the session makes each increment count once, and the watch sees each
+        assert int(kv.update(counter, "value += 1").entry.value) == number + 1
+        assert int(watch.next(timeout=TIMEOUT_S).entry.value) == number + 1
+
+    def contend(number):
+        with kv.lock("app/shared", ttl=TIMEOUT_S) as lock:
+            kv.put(f"app/{name}/locked", str(number), fence=[lock, held])
+
+    def lease(_number):
+        with kv.lease(ttl=TIMEOUT_S) as short:
+            kv.put(f"app/{name}/short", "", lease=short)
+        kv.leases.keep_alive(kept.id)
+        assert kv.get(f"app/{name}/kept").lease_id == kept.id
+
+    with ExitStack() as stack:
+        kv.put(counter, "0")
+        watch = stack.enter_context(kv.watch(counter))
+        held = stack.enter_context(kv.lock(f"app/{name}", ttl=TIMEOUT_S))
+        kept = stack.enter_context(kv.lease(ttl=TIMEOUT_S))
+        kv.put(f"app/{name}/kept", "", lease=kept)
+        pool = stack.enter_context(ThreadPoolExecutor(3))
+        stack.callback(traffic.stop.set)
+        for work in (write, contend, lease):
+            traffic.repeat(pool, work.__name__, work)
+        yield traffic
+    for each in traffic.futures:
+        each.result()
+    assert kv.metrics().sessions == 1
+
+
+def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
+    with ExitStack() as stack:
+
+        def client(endpoints=cluster.endpoints, **options):
+            return stack.enter_context(Client(endpoints, timeout=TIMEOUT_S, **options))
+
+        setup = client().access
+        setup.set_role("app", "read,write,lock app/")
+        for name, role in (("ann", "app"), ("bob", "app"), ("root", "admin")):
+            setup.add_user(name, roles=role)
+        setup.set_password("bob", "secret")
+        admin = client(token=setup.create_token("root").secret).access
+        credentials = [
+            {"token": setup.create_token("ann").secret},
+            {"user": "bob", "password": "secret"},
+            {"token": setup.create_token("bob").secret},
+        ]
+        flows = [  # each client is bound to one node, so the followers forward
+            stack.enter_context(traffic_of(client(node.endpoint, **given), node.name))
+            for node, given in zip(cluster.nodes, credentials, strict=True)
+        ]
+        for mode in ("off", "dry-run", "on"):
+            admin.set_mode(mode)
+            for each in flows:
+                each.goes_on()
+            found = admin.refusals()
+            assert (found.refusals, found.unanswered) == ((), ())
+        with pytest.raises(Unauthenticated):
+            client().get("app/n1/counter")
+    assert caplog.messages == []
+
+
+class Shell:
+    """Runs the page's blocks in a folder, and keeps the variables that they export."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self.folder = cluster, folder
+        self.variables = {"KVRAFT_ENDPOINTS": cluster.endpoints}
+
+    def run(self, block):
+        """Return the output of each `kvraft` command."""
+        printed = []
+        for line in block.replace("127.0.0.1:4379", self.cluster.nodes[0].endpoint).splitlines():
+            program, *words = shlex.split(line)
+            if program == "export":
+                self.variables.update(each.split("=") for each in words)
+            elif program == "kvraft":
+                done = kvraft("--timeout", "60", *words, folder=self.folder, **self.variables)
+                assert done.exit_code == 0, (line, done.output)
+                printed.append(done.stdout)
+            else:
+                subprocess.run(["bash", "-c", line], cwd=self.folder, check=True)
+        return printed
+
+    def client(self, token, endpoints=None):
+        endpoints = endpoints or self.cluster.endpoints
+        return Client(endpoints, token_file=self.folder / token, timeout=TIMEOUT_S)
+
+
+def assert_closed(shell, cluster):
+    with shell.client("status.token", cluster.endpoints) as kv:
+        until(lambda: [each.access_mode for each in kv.status()] == ["on"] * 3)
+        with pytest.raises(PermissionDenied):
+            kv.get("item/1")
+    with shell.client("new.token", cluster.endpoints) as kv:
+        assert kv.get("item/1") == "1"
+        assert [each.used_keys for each in kv.access.quotas()] == [1]
+    with shell.client("billing.token", cluster.endpoints) as kv, pytest.raises(Unauthenticated):
+        kv.get("item/1")
+
+
+def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
+    shell = Shell(cluster, tmp_path)
+    shell.run(USERS)
+    assert shell.run(DRY_RUN)[-1] == "allowed by role billing: read price/*\n"
+    assert shell.run(ON)[-1] == "mode: on\nusers: 2\nadmins: alice\n"
+    shell.run(NODES + QUOTAS)
+    with shell.client("billing.token") as kv:
+        kv.put("item/1", "1")
+    assert_the_rollout_script_sees_all_voters(cluster, (tmp_path / "status.token").read_text())
+    assert " billing " in shell.run(REVOKE)[0]
+
+    (tmp_path / "alice.token").unlink()
+    shell.run(RANDOM)
+    local_cluster.stop([cluster.nodes[0]])
+    assert "`--recovery-token-file recovery.token`" in PAGE
+    start(cluster, "--recovery-token-file", str(tmp_path / "recovery.token"))
+    shell.run(RECOVER)
+    other = shell.client("recovery.token", cluster.nodes[1].endpoint)
+    with other, pytest.raises(Unauthenticated):
+        other.get("item/1")
+    assert "uses the recovery token" in cluster.nodes[0].log.read_text()
+
+    shell.run("kvraft --token-file new.token snapshot save backup")
+    local_cluster.stop(list(cluster.nodes))
+    start(cluster)  # without any credential
+    assert_closed(shell, cluster)
+    listed = kvraft("cluster", "status", "-o", "json", "--dir", str(cluster.directory))
+    assert all(each["pid"] for each in json.loads(listed.stdout)["nodes"])
+
+    local_cluster.stop(list(cluster.nodes))
+    restored = local_cluster.describe(tmp_path / "restored", 3, free_base_port(3, PORT_STEP))
+    try:
+        wait_until_ready(restored, local_cluster.restore(restored, tmp_path / "backup"))
+        assert_closed(shell, restored)
+    finally:
+        local_cluster.stop(list(restored.nodes))
+    secrets = [each.read_bytes().strip() for each in tmp_path.glob("*.token")]
+    for file in tmp_path.rglob("*"):
+        if file.is_file() and file.suffix != ".token":
+            assert not [each for each in secrets if each in file.read_bytes()], file
+
+
+def assert_the_rollout_script_sees_all_voters(cluster, token):
+    script = (ROOT / "deploy/rollout.sh").read_text()
+    program = re.search(r"<<'END' \|\| true\n(.*?)^END$", script, re.MULTILINE | re.DOTALL)[1]
+    command = [sys.executable, "-c", program, "", "n1", "n2", "n3"]
+    pod = {**os.environ, "KVRAFT_ENDPOINTS": cluster.endpoints, "KVRAFT_TOKEN": token}
+    until(lambda: subprocess.check_output(command, env=pod) == b"", TIMEOUT_S)
+
+
+def test_the_cluster_of_the_pytest_plugin_can_be_closed(tmp_path):
+    with LocalCluster(tmp_path / "nodes") as cluster:
+        token = cluster.enable_access()
+        assert cluster.enable_access() == token
+        cluster.kill("leader")
+        cluster.heal()
+
+        assert cluster.client(timeout=TIMEOUT_S).access.whoami().user == "admin"
+        with pytest.raises(Unauthenticated):
+            cluster.client(token="", timeout=TIMEOUT_S).get("a")

@@ -1,0 +1,155 @@
+"""`kvraft user`, `role`, `token`, `access` and `quota`, and the credential of other commands."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+
+import pytest
+from access_node import closed_node, open_node  # noqa: F401 - fixtures
+from typer.testing import CliRunner
+
+from kvraft.cli.app import app
+from kvraft.cli.ui import credentials
+
+
+@pytest.fixture
+def node(closed_node, monkeypatch, tmp_path):  # noqa: F811 - the fixture
+    monkeypatch.setenv("KVRAFT_TOKEN", closed_node.admin_token)
+    monkeypatch.chdir(tmp_path)
+    return closed_node
+
+
+def run(line, status=0, stdin=None, **environment):
+    words = ["--timeout", "60", *shlex.split(line)]
+    done = CliRunner().invoke(app, words, input=stdin, env=environment)
+    assert done.exit_code == status, done.output
+    return done
+
+
+def as_json(line, status=0, **environment):
+    return json.loads(run(f"-o json {line}", status, **environment).stdout)
+
+
+@pytest.mark.usefixtures("node")
+def test_users_and_roles():
+    done = run("role set shop 'read,write shop/' 'lock job'")
+    assert done.stdout == "role shop set to: read shop/*, write shop/*, lock job\n"
+    run("role grant shop 'see *'")
+    run("role revoke shop 'write shop/*'")
+    (role,) = as_json("role list shop")["roles"]
+    assert [each["text"] for each in role["grants"]] == ["see *", "lock job", "read shop/*"]
+    assert [role["grants"][2][it] for it in ("verb", "start", "end")] == ["read", "shop/", "shop0"]
+
+    run("user add ann --role shop --certificate ann.test")
+    run("user grant ann viewer")
+    run("user revoke ann shop --certificate ann.test")
+    run("user disable ann")
+    (ann,) = as_json("user list ann")["users"]
+    assert (ann["roles"], ann["certificate_names"], ann["enabled"]) == (["viewer"], [], False)
+    assert "disabled" in run("user list").stdout
+    assert "built in" in run("role list").stdout
+    run("user remove ann")
+    run("role remove shop")
+    assert "there is no user ann" in run("user list ann", 1).stderr
+    assert "no enabled administrator" in run("user disable root", 1).stderr
+
+
+def test_a_token_is_shown_once_and_can_be_revoked(node, tmp_path):
+    node.user("shop", "read shop/")
+    done = run("token create shop --ttl 90d --label laptop")
+    token = done.stdout.strip()
+
+    assert token not in done.stderr + run("token list").output + str(as_json("user list"))
+    me = as_json("access whoami", KVRAFT_TOKEN=token)
+    assert (me["user"], me["mode"]) == ("shop", "on")
+    assert as_json("token list shop")["tokens"][-1]["label"] == "laptop"
+    assert token not in run(f"token revoke {token}", 1).output
+    run(f"token revoke {me['token_id']}")
+    assert "UNAUTHENTICATED" in run("get shop/1", 1, KVRAFT_TOKEN=token).stderr
+
+    assert "kvr_" not in run("token create shop --file shop.token").output
+    assert (tmp_path / "shop.token").stat().st_mode & 0o777 == 0o600
+    assert "user: shop" in run("access whoami --token-file shop.token").stdout
+    assert "File exists" in run("token create shop --file shop.token", 1).stderr
+    run("token create nobody --file other.token", 1)
+    assert os.listdir(tmp_path) == ["shop.token"]  # noqa: PTH208 - only the names matter
+
+
+def test_a_password_comes_from_stdin_a_file_or_a_prompt(node, tmp_path, monkeypatch):
+    node.user("ann", "read a")
+    run("user passwd ann", stdin="first\n")
+    assert "user: ann" in run("access whoami --user ann", KVRAFT_PASSWORD="first").stdout
+    (tmp_path / "password").write_text("second\n")
+    run("user passwd ann --new-password-file password")
+    assert "user: ann" in run("--user ann access whoami --password-file password").stdout
+    assert "password is wrong" in run("get a --user ann", 1, KVRAFT_PASSWORD="first").stderr
+    assert "needs a password" in run("get a --user ann", 1).stderr
+
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr(credentials, "_prompted", {"ann": "second"}.get)
+    given = credentials.credential_arguments(None, "ann", None)
+    assert given == {"user": "ann", "password": "second"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "get a --token={}",
+        "get a --password={}",
+        "get a --user ann:{}",
+        "get a --token-file {}",
+        "user add ann:{}",
+        "user passwd ann {}",
+    ],
+)
+def test_a_secret_on_the_command_line_is_refused_and_not_repeated(node, line):
+    assert node.admin_token not in run(line.format(node.admin_token), 1).output
+
+
+def test_from_dry_run_to_on_and_off(node):
+    shop = node.user("shop", "write shop/")
+    run("access dry-run")
+    assert " dry-run" in run("status").stdout
+    assert run("access refused").stdout == "no refusals\n"
+    run("put bank/1 1", KVRAFT_TOKEN=shop)
+    assert "write bank/1" in run("access refused").stdout
+    (refusal,) = as_json("access refused")["refusals"]
+    assert (refusal["user"], refusal["count"]) == ("shop", 1)
+    assert "obstacle: this caller would lock" in run("access status", KVRAFT_TOKEN=shop).stdout
+    run("access on", 1, KVRAFT_TOKEN=shop)
+
+    run("access on")
+    assert run("access status").stdout == "mode: on\nusers: 2\nadmins: root\n"
+    assert as_json("status", KVRAFT_TOKEN=shop)["nodes"][0]["access_mode"] == "on"
+    assert "set $KVRAFT_TOKEN" in run("status", 1, KVRAFT_TOKEN="").stderr
+    assert run("access check shop write shop/1").stdout == "allowed by role shop: write shop/*\n"
+    assert "read on 'shop/1'" in run("access check shop read shop/1", 2).stdout
+    run("access off", 1, KVRAFT_TOKEN=shop)
+    assert as_json("access off") == {"mode": "off"}
+
+
+@pytest.mark.usefixtures("node")
+def test_quotas():
+    run("quota set 'a/*' --keys 1 --bytes 1KiB")
+    run("put a/1 1")
+    assert "quota of 1 keys" in run("put a/2 1", 1).stderr
+    (quota,) = as_json("quota list")["quotas"]
+    assert (quota["prefix"], quota["used_keys"], quota["max_bytes"]) == ("a/", 1, 1_024)
+    assert "a/*" in run("quota list").stdout
+    assert [as_json("quota remove a/")["existed"] for _ in range(2)] == [True, False]
+    run("quota set a/ --bytes 1KB", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("verb", ["lock job", "once job --per day"])
+def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
+    token = node.user("cron", "lock job", "read,write kvraft/once/job/")
+    (tmp_path / "token").write_text(token)
+    program = [sys.executable, "-m", "kvraft", "--timeout", "60"]
+    words = ["--token-file", "token", *verb.split(), "--", *program, "access", "whoami"]
+
+    done = subprocess.run([*program, *words], capture_output=True, text=True, check=False)
+    assert (done.returncode, "user: cron" in done.stdout) == (0, True), done.stderr
+    assert node.refusals() == ()
