@@ -1,6 +1,6 @@
 // Client for the node's HTTP API: requests, key operations, the watch stream, and the connection state.
 
-import { bytesOf, decode, fromBase64, hex, toBase64 } from "./text.js";
+import { bytesOf, decode, equal, fromBase64, hex, toBase64 } from "./text.js";
 
 // -- The API's base path, which has a prefix if a proxy serves the console under a subpath
 
@@ -61,6 +61,7 @@ const RETRY_MS = 1000;
 export const connection = new EventTarget();
 connection.lostAt = null;
 connection.old = null;
+connection.clusterName = "";
 
 function turn(news) {
   Object.assign(connection, news);
@@ -151,7 +152,7 @@ function contentOf({ response, text }) {
   const { status, statusText, headers } = response;
   const content = parsed(text);
   cluster ??= headers.get("Kvraft-Cluster-Id");
-  const isOwn = content?.header || content?.revision || Array.isArray(content);
+  const isOwn = content?.header || content?.revision || content?.commits || Array.isArray(content);
   if (response.ok && (isOwn || headers.has("Kvraft-Revision"))) return content;
   if (!response.ok && content?.outcome) throw problemOf(content);
   // This response comes from a proxy, such as a gateway error or a login page, so the outcome is unknown.
@@ -252,11 +253,9 @@ let unsettled = null;
 
 const OWN = { consistency: "CONSISTENCY_SERIALIZABLE" };
 
-/**
- * Read a key, optionally at a past revision. Returns the store's revision and the entry, which is null if absent.
- */
-export async function read(key, signal, revision) {
-  const request = { key: toBase64(decode(key)), revision };
+/** Read a key. Returns the store's revision and the entry, which is null if absent. */
+export async function read(key, signal) {
+  const request = { key: toBase64(decode(key)) };
   const { header, entry } = await readable(
     (isOwn) => call("KVService/Get", isOwn ? { ...request, ...OWN } : request, signal),
     (answer) => answer.header.ageMs && Number(answer.header.ageMs),
@@ -264,8 +263,9 @@ export async function read(key, signal, revision) {
   return { at: header.revision, entry: entry ? ofRpc(entry) : null };
 }
 
-const ofRpc = ({ value, modRevision, createRevision, version, leaseId }) => ({
+export const ofRpc = ({ value, valueOmitted, modRevision, createRevision, version, leaseId }) => ({
   value: fromBase64(value),
+  isOmitted: valueOmitted,
   revision: modRevision,
   created: createRevision,
   version,
@@ -275,7 +275,7 @@ const ofRpc = ({ value, modRevision, createRevision, version, leaseId }) => ({
 /** Return the key's entry after a watch event, or null after a delete. */
 export const afterEvent = ({ type, entry }) => (type === "put" ? ofJson(entry) : null);
 
-export const ofJson = (entry) => ({
+const ofJson = (entry) => ({
   value: dataOf(entry, "value"),
   revision: String(entry.mod_revision),
   created: entry.create_revision,
@@ -315,9 +315,6 @@ export async function write(key, entry, value, waiting) {
   }
 }
 
-const equal = (one, other) =>
-  one.length === other.length && one.every((byte, index) => byte === other[index]);
-
 /** Delete a key if it still matches `entry`. */
 export const remove = (key, entry) =>
   change(`/v1/kv?key=${key}`, { method: "DELETE", headers: condition(entry), name: identity() });
@@ -327,13 +324,14 @@ export const remove = (key, entry) =>
 /** A stream that is silent for this long is reconnected. The node sends a progress notification every 10 s. */
 const QUIET_MS = 25_000;
 const AGAIN_MS = 1000;
+const FINAL = new Set([401, 403, 410]);
 let current = new AbortController();
 
 /**
  * Watch `query` (`prefix=...` or `key=...`, percent-encoded) after revision `after` until `signal` aborts.
  * `changed` receives the events in revision order. `state` receives "live", "waiting", or a Problem that closes the
- * watch: the history was compacted (COMPACTED), or the cluster was recreated (FUTURE). The stream pauses while the
- * page is hidden or another request needs its connection, and resumes without a gap.
+ * watch: the history was compacted (COMPACTED), the cluster was recreated (FUTURE), or the user lost the right. The
+ * stream pauses while the page is hidden or another request needs its connection, and resumes without a gap.
  */
 export async function follow(query, after, { signal, changed, state }) {
   current.abort();
@@ -346,7 +344,7 @@ export async function follow(query, after, { signal, changed, state }) {
       hasGivenWay = await receive(`/v1/watch?${query}`, position, mine.signal, changed, state);
     } catch (problem) {
       if (mine.signal.aborted) break;
-      if (problem.status === 410 || problem.reason === "FUTURE") return void state(problem);
+      if (FINAL.has(problem.status) || problem.reason === "FUTURE") return void state(problem);
       if (!(problem instanceof Problem) && !document.hidden) silent();
     }
     if (mine.signal.aborted) break;

@@ -2,8 +2,9 @@
 
 import { ask, call } from "./api.js";
 import { h, show, table } from "./dom.js";
+import { graphs, record } from "./graphs.js";
 import { count, duration, number, percent, size } from "./text.js";
-import { refresh } from "./view.js";
+import { linkTo, refresh } from "./view.js";
 
 const EVERY_MS = 2000;
 const SLOW_SHOWN = 10;
@@ -13,15 +14,17 @@ export function cluster(view, _given, signal) {
 }
 
 async function load(signal) {
-  const [status, known, slow] = await Promise.all([
+  const [status, known, slow, activity] = await Promise.all([
     call("ClusterService/Status", {}, signal),
     call("ClusterService/Members", {}, signal),
     ask("/v1/slow", { signal }),
+    ask("/v1/activity", { signal }),
   ]);
-  return { status, members: membersOf(status, known.members ?? []), slow };
+  record(activity);
+  return { status, members: membersOf(status, known.members ?? []), slow, activity };
 }
 
-function draw({ status, members, slow }) {
+function draw({ status, members, slow, activity }) {
   const { leader, upgradeWaitsFor = [] } = status;
   const said = [
     ...problemsOf(status),
@@ -31,6 +34,7 @@ function draw({ status, members, slow }) {
   const note = "Only the leader reports the lag of the other nodes.";
   return [
     withoutVote(status) ?? headline(status, members),
+    backlog(activity),
     h(
       "section",
       { key: "nodes" },
@@ -52,9 +56,23 @@ function draw({ status, members, slow }) {
           said.map((each) => h("li", null, each)),
         ),
       ),
+    h(
+      "section",
+      { key: "activity" },
+      h("h2", null, `Activity of ${status.header.node}`),
+      graphs(leader === status.header.node),
+    ),
     h("section", { key: "store" }, h("h2", null, "Store"), h("dl.tiles", null, tiles(status))),
     slow.length > 0 && slowRequests(slow),
   ];
+}
+
+/** Point to the Runs view if runs or dead letters are waiting for an operator. */
+function backlog({ unfinished_runs: runs, dead_letters: letters }) {
+  const parts = [runs > 0 && count(runs, "unfinished run"), letters > 0 && count(letters, "dead letter")];
+  const text = parts.filter(Boolean).join(" and ");
+  const verb = runs + letters === 1 ? " needs" : " need";
+  return text ? h("p.backlog", { key: "backlog" }, h("a", { href: linkTo("runs") }, text), verb, " attention.") : null;
 }
 
 /** Return the warnings that the nodes report, each prefixed with the node's name. */
@@ -101,7 +119,7 @@ function headline(status, members) {
     const all = voters.length > 1 ? `, and all ${voters.length} voters are in contact` : "";
     return verdict("warn", "Serving, membership change in progress", `${leads}${all}. ${who}.`);
   }
-  const text = `${leads}, and all ${members.length} nodes are in contact.`;
+  const text = members.length > 1 ? `${leads}, and all ${members.length} nodes are in contact.` : `${leads}.`;
   const isWrong =
     problemsOf(status).length ||
     evenVoters(status).length ||
@@ -135,14 +153,8 @@ function tiles(status) {
   const { counters = {}, header } = status;
   const ends = status.certificateEndS && number(status.certificateEndS) * 1000 - Date.now();
   return [
-    status.clusterName && tile("Cluster", status.clusterName),
     dataTile(status, counters.store_used_permille),
-    tile(
-      "Memory needed",
-      size(counters.memory_needed_bytes),
-      `of ${size(counters.memory_limit_bytes)}`,
-      [counters.memory_needed_bytes, counters.memory_limit_bytes],
-    ),
+    memoryTile(counters),
     status.diskFreeBytes != null &&
       tile("Disk free", size(status.diskFreeBytes), `on ${header.node}`),
     tile("Keys", count(status.keys), count(status.leases, "lease")),
@@ -155,6 +167,14 @@ function tiles(status) {
         ends > 0 ? "until it expires" : "renew it",
       ),
   ];
+}
+
+/** Show the memory that the node's process uses. The system may report neither the use nor a limit. */
+function memoryTile({ memory_used_bytes: used, memory_limit_bytes: limit }) {
+  if (!number(used)) return null;
+  return number(limit)
+    ? tile("Memory used", size(used), `of ${size(limit)}`, [used, limit])
+    : tile("Memory used", size(used), "no known limit");
 }
 
 /** Show how full the store is. Memory can run out before the size limit is reached. */
@@ -171,13 +191,15 @@ function tile(label, value, more, parts) {
     "div",
     { key: label },
     h("dt", null, label),
-    h("dd", null, h("b", null, value), " ", h("span.soft", null, more)),
-    parts &&
-      h(full >= 80 ? "progress.warn" : "progress", {
-        max: 100,
-        value: full,
-        "aria-label": `${label}: ${full} %`,
-      }),
+    h(
+      "dd",
+      null,
+      h("b", null, value),
+      " ",
+      h("span.soft", null, more),
+      parts &&
+        h(full >= 80 ? "progress.warn" : "progress", { max: 100, value: full, "aria-label": `${label}: ${full} %` }),
+    ),
   );
 }
 
@@ -263,6 +285,6 @@ function other(status, { name, connected, contactAgeMs, matchIndex }) {
     age,
     contact: !isUp ? "none" : age === undefined ? "connected" : `${duration(age)} ago`,
     role: name && name === status.leader ? "leader" : isUp ? "follower" : "unknown",
-    lag: isUp && matchIndex ? Math.max(0, status.commitIndex - matchIndex) : undefined,
+    lag: matchIndex ? Math.max(0, status.commitIndex - matchIndex) : undefined,
   };
 }

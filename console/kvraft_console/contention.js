@@ -1,20 +1,35 @@
 // Contention: the keys with the most conflicts, and the locks with the longest waits.
 
+import { partial } from "./access.js";
 import { call } from "./api.js";
 import { h, name, show, table } from "./dom.js";
+import { EVERYTHING, isOwn } from "./ranges.js";
 import { bytesOf, count, duration, encode, fromBase64, number, percent } from "./text.js";
-import { linkTo, linkToKey, refresh } from "./view.js";
+import { linkTo, linkToKey, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 3000;
 const SHOWN = 50;
+/** Number of rows that are loaded, so that enough remain without kvraft's own keys and locks. */
+const LOADED = 500;
 
-export function contention(view, _given, signal) {
-  const load = () => call("ClusterService/Contention", { limit: SHOWN }, signal);
-  refresh(signal, EVERY_MS, load, ({ header, keys = [], locks = [] }) =>
+export function contention(view, given, signal) {
+  const shown = (rows, field) =>
+    rows.filter((row) => showsOwn(given) || !isOwn(fromBase64(row[field]))).slice(0, SHOWN);
+  const load = async () => {
+    const { header, keys = [], locks = [] } = await call("ClusterService/Contention", { limit: LOADED }, signal);
+    return { header, keys: shown(keys, "key"), locks: shown(locks, "name") };
+  };
+  refresh(signal, EVERY_MS, load, ({ header, keys, locks }) =>
     show(
       view,
       h("h1", null, "Contention"),
-      h("p.soft", null, `Statistics collected by ${header.node} since it started.`),
+      h(
+        "div.tools",
+        { key: "tools" },
+        h("p.soft", null, `Statistics collected by ${header.node} since it started.`),
+        ownSwitch("contention", given, "records and locks"),
+      ),
+      partial("SEE", EVERYTHING, "names"),
       h(
         "section",
         null,

@@ -3,14 +3,16 @@
 import { visible } from "./text.js";
 
 const HANDLERS = ["onclick", "onsubmit", "oninput", "onchange", "onkeydown"];
+const SVG = "http://www.w3.org/2000/svg";
+const SVG_TAGS = new Set(["svg", "path"]);
 
 const flat = (children) => children.flat(Infinity).filter((each) => each != null && each !== false);
 
 /** Make an element: `h("a.soft", { href }, "text", [more])`. `key` identifies it among its siblings. */
 export function h(name, given, ...children) {
   const [tag, ...classes] = name.split(".");
-  const element = document.createElement(tag);
-  if (classes.length) element.className = classes.join(" ");
+  const element = SVG_TAGS.has(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
+  if (classes.length) element.setAttribute("class", classes.join(" "));
   for (const [property, value] of Object.entries(given ?? {})) {
     if (property === "key" || HANDLERS.includes(property)) element[property] = value;
     else if (value === true) element.setAttribute(property, "");
@@ -90,7 +92,16 @@ function update(old, fresh) {
   }
   for (const each of HANDLERS) old[each] = fresh[each];
   if (old.nodeName === "INPUT" && old !== document.activeElement) old.value = fresh.value;
+  if (old.nodeName === "INPUT") old.checked = fresh.checked;
   show(old, ...fresh.childNodes);
+}
+
+/** Move the focus to an item that the user has opened, and scroll its beginning into view. */
+export function reveal(element) {
+  element.focus({ preventScroll: true });
+  const { top } = element.getBoundingClientRect();
+  const hidden = document.querySelector("header").getBoundingClientRect().bottom;
+  if (top < hidden || top > innerHeight / 2) scrollBy(0, top - hidden - 16);
 }
 
 // -- Tables and dialogs

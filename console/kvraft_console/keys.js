@@ -1,65 +1,67 @@
 // The Keys view: a paginated list of the folders and keys under a prefix, beside a panel for the selected key.
 
-import { Problem, ask, call, dataOf, mutate, outcomeOf, readable, write } from "./api.js";
-import { h, name, show, valueField } from "./dom.js";
+import { granted, mayChange, mayChangeKey, partial, session } from "./access.js";
+import { Problem, call, mutate, outcomeOf, write } from "./api.js";
+import { h, name, reveal, show, valueField } from "./dom.js";
+import { draft, keepDraft } from "./drafts.js";
+import { jsonHint, jsonProblem } from "./editor.js";
 import { back, openEntry } from "./entry.js";
+import { listFolder, search } from "./listing.js";
+import { isOwn, ofPrefix, withoutOwn } from "./ranges.js";
 import { bytesOf, count, decode, encode, fromBase64, plain, textOf, toBase64 } from "./text.js";
-import { filter, linkTo, linkToKey, perform, refresh } from "./view.js";
+import { equals, filter, linkTo, linkToKey, ownSwitch, perform, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 5000;
-const PAGE = 100;
+/** A search reads all key names under its prefix, so it is repeated less often. */
+const SEARCH_MS = 30_000;
 /** The currently displayed key list. */
 let list = {};
 /** The open key, which receives the focus when the user returns to the list. */
 let opened;
 
 export function keys(view, given, signal) {
-  const { prefix = "", key } = given;
-  if (list.prefix !== prefix) list = { prefix, pages: 0, wanted: 1 };
+  const { prefix = "", search: text, own, key } = given;
+  const place = { prefix, search: text, own };
+  const id = `${session.user} ${linkTo("keys", place)}`;
+  if (list.id !== id) list = { id, pages: 1 };
+  const known = list;
   const panel = panelIn(view, given);
+  const isOpening = !panel.isConnected;
   const more = () => {
-    list.wanted += 1;
+    known.pages += 1;
     again();
   };
-  const remove = async () => {
-    await removeFolder(prefix);
-    changed();
-  };
-  const redraw = () => show(view, draw(given, panel, { more, remove }));
+  const remove = () => removeFolder(prefix).then(again);
+  const redraw = () => show(view, draw(given, place, panel, { more, remove }));
   redraw();
-  if (!key && opened) linkIn(view, linkTo("keys", { prefix, key: opened }))?.focus();
+  if (!key && opened && document.activeElement.type !== "search")
+    linkIn(view, linkTo("keys", { ...place, key: opened }))?.focus();
   opened = key;
-  const again = refresh(signal, EVERY_MS, () => load(prefix, signal), redraw);
-  const changed = () => {
-    list.pages = 0;
-    again();
+  const loaded = (found) => {
+    Object.assign(known, found);
+    redraw();
+  };
+  const again = refresh(signal, text ? SEARCH_MS : EVERY_MS, () => load(given, known.pages, signal), loaded);
+  panel.onkeydown = (event) => {
+    if (event.key === "Escape" && !panel.querySelector("textarea")) location.hash = linkTo("keys", place);
   };
   if (given.new) creation(panel, prefix);
-  else if (key) openEntry(panel, key, signal, changed);
+  else if (key) {
+    openEntry(panel, key, signal, again);
+    if (isOpening) reveal(panel);
+  }
 }
 
-/**
- * Load the next page if the user requested it. A single page is refreshed, but a list of several pages stays at its
- * original revision.
- */
-async function load(prefix, signal) {
-  const known = list;
-  const isNext = known.pages > 0 && known.wanted > known.pages;
-  if (known.pages > 1 && !isNext) return;
-  const first = `/v1/kv?prefix=${prefix}&delimiter=/&limit=${PAGE}`;
-  try {
-    const page = await readable(
-      (isOwn) => ask(`${isNext ? known.next : first}${isOwn ? "&serializable=true" : ""}`, { signal }),
-      (answer) => answer.age_ms,
-    );
-    known.rows = isNext ? [...known.rows, ...rowsOf(page)] : rowsOf(page);
-    known.pages = isNext ? known.pages + 1 : 1;
-    known.wanted = known.pages;
-    known.next = page.next?.slice(page.next.indexOf("/v1/kv?")); // strip a proxy's path prefix
-  } catch (problem) {
-    if (problem.status !== 410) throw problem;
-    known.pages = 0; // the list's revision was compacted, so reload from the first page
+/** Load all pages that the user has requested, so that a long list stays current. */
+async function load(given, pages, signal) {
+  const { prefix = "", search: text } = given;
+  if (text) {
+    const wanted = ofPrefix(decode(prefix));
+    const ranges = granted("READ", showsOwn(given) ? wanted : withoutOwn(wanted));
+    return search(ranges, decode(prefix).length, textOf(decode(text)) ?? "", pages, signal);
   }
+  const { rows, isCut } = await listFolder(prefix, pages, signal);
+  return { rows: rows.filter(({ bytes }) => showsOwn(given) || !isOwn(bytes)), isCut };
 }
 
 const linkIn = (view, href) =>
@@ -69,28 +71,15 @@ const linkIn = (view, href) =>
 function panelIn(view, { key, new: isNew }) {
   const id = isNew ? "new" : `key ${key}`;
   const old = view.querySelector(".entry");
-  return old && old.key === id ? old : h("section.entry", { key: id, "aria-label": "Key" });
+  return old && old.key === id ? old : h("section.entry", { key: id, tabindex: -1, "aria-label": "Key" });
 }
 
-/** Return a page's folders and keys, sorted bytewise like the store. */
-function rowsOf({ keys: entries, folders }) {
-  const rows = [
-    ...entries.map((entry) => ({ bytes: dataOf(entry, "key"), hasLease: Boolean(entry.lease_id) })),
-    ...folders.map((folder) => ({
-      bytes: dataOf(typeof folder === "string" ? { name: folder } : folder, "name"),
-      isFolder: true,
-    })),
-  ];
-  return rows.sort((one, other) => compare(one.bytes, other.bytes));
-}
-
-function compare(one, other) {
-  const at = one.findIndex((byte, index) => byte !== other[index]);
-  return at < 0 ? one.length - other.length : one[at] - (other[at] ?? -1);
-}
-
-function draw({ prefix = "", key, new: isNew }, panel, { more, remove }) {
+function draw(given, place, panel, { more, remove }) {
+  const { prefix = "", search: text, key, new: isNew } = given;
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
+  const wanted = ofPrefix(decode(prefix));
+  const canRemove = folder && folder === prefix && !text && list.rows?.length > 0 && mayChange(wanted);
+  const none = text ? "No key name contains this text." : prefix ? "No key has this prefix." : "There are no keys.";
   return [
     h(
       "section.list",
@@ -99,31 +88,29 @@ function draw({ prefix = "", key, new: isNew }, panel, { more, remove }) {
         "div.title",
         null,
         h("h1", null, "Keys"),
-        folder &&
-          folder === prefix &&
-          list.rows?.length > 0 &&
-          h("button", { type: "button", onclick: remove }, "Delete folder"),
-        h("a.button", { href: linkTo("keys", { prefix, new: "1" }) }, "New key"),
+        canRemove && h("button", { type: "button", onclick: remove }, "Delete folder"),
+        granted("WRITE", granted("READ", wanted)).length > 0 &&
+          h("a.button", { href: linkTo("keys", { prefix, new: "1" }) }, "New key"),
       ),
       crumbs(folder),
-      filter("keys", prefix, folder),
-      list.rows &&
-        (list.rows.length
-          ? h(
-              "ul.names",
-              { key: "rows", onkeydown: arrows },
-              list.rows.map((row) => line(row, folder, prefix, key)),
-            )
-          : h("p.empty", { key: "none" }, prefix ? "No key has this prefix." : "The store is empty.")),
-      list.next && h("button.more", { key: "more", type: "button", onclick: more }, "Show more"),
+      filter("keys", given, "search", folder ? "Search key names in this folder" : "Search key names"),
+      partial("READ", wanted, "keys"),
+      list.rows?.length > 0 &&
+        h(
+          "ul.names",
+          { key: "rows", onkeydown: arrows },
+          list.rows.map((row) => line(row, folder, place, key)),
+        ),
+      list.rows?.length === 0 && !list.isCut && h("p.empty", { key: "none" }, none),
+      list.isCut && [
+        text && h("p.note", { key: "searched" }, `The first ${count(list.searched, "key")} were searched.`),
+        h("button.more", { key: "more", type: "button", onclick: more }, "Show more"),
+      ],
+      !folder && ownSwitch("keys", place),
     ),
     key || isNew
       ? panel
-      : h(
-          "section.entry.none",
-          { key: "none" },
-          h("p.empty", null, "Choose a key to see its value."),
-        ),
+      : h("section.entry.none", { key: "none" }, h("p.empty", null, "Choose a key to see its value.")),
   ];
 }
 
@@ -140,9 +127,9 @@ function crumbs(folder) {
   );
 }
 
-function line({ bytes, isFolder, hasLease }, folder, prefix, chosen) {
+function line({ bytes, isFolder, hasLease }, folder, place, chosen) {
   const path = encode(bytes);
-  const href = linkTo("keys", isFolder ? { prefix: path } : { prefix, key: path });
+  const href = linkTo("keys", isFolder ? { prefix: path } : { ...place, key: path });
   const rest = path === folder ? bytes : decode(path.slice(folder.length));
   return h(
     "li",
@@ -197,12 +184,9 @@ function removeFolder(folder) {
     ];
   };
   const act = async (waiting) => {
-    const equal = (key, target, integer) => ({
-      clause: { key, target, operator: "OPERATOR_EQUAL", operands: [{ integer }] },
-    });
     const parts = [
-      equal(prefix, "TARGET_COUNT", entries.length),
-      ...entries.map(({ key, modRevision }) => equal(key, "TARGET_MOD_REVISION", modRevision)),
+      equals(prefix, "TARGET_COUNT", entries.length),
+      ...entries.map(({ key, modRevision }) => equals(key, "TARGET_MOD_REVISION", modRevision)),
     ];
     const request = { prefix, condition: { all: { parts } } };
     const { deleted, unmet } = await mutate("KVService/Delete", request, waiting);
@@ -237,59 +221,57 @@ function changedIn(entries, { clause }) {
 
 // -- Creating a key, which succeeds only if the key does not exist
 
-/** Render the form for a new key in `panel`, with `prefix` as the initial name. */
+const NEW_KEY = "new key";
+
+/** Render the form for a new key in `panel`. It starts with the unsaved new key, or with `prefix` as the name. */
 function creation(panel, prefix) {
   if (panel.firstChild) return;
-  const key = h("input", {
-    id: "name",
-    key: "name",
-    autocomplete: "off",
-    autocapitalize: "off",
-    spellcheck: "false",
-  });
-  const value = valueField("", 10);
-  key.value = textOf(decode(prefix)) ?? "";
+  const key = h("input", { id: "name", key: "name", autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
+  const value = valueField(draft(NEW_KEY)?.text ?? "", 10);
+  key.value = draft(NEW_KEY)?.name ?? textOf(decode(prefix)) ?? "";
+  const keep = (isCancelled) => keepDraft(NEW_KEY, value.value ? { name: key.value, text: value.value, isCancelled } : null);
   const create = async () => {
     const path = encode(bytesOf(key.value));
     redraw("Creating…", true);
     try {
       await write(path, null, bytesOf(value.value));
+      keepDraft(NEW_KEY, null);
       location.replace(linkToKey(path));
     } catch (problem) {
-      redraw(
-        problem.status === 412
-          ? [
-              "Not created: there is already a key of this name. ",
-              h("a", { href: linkToKey(path) }, "Show it"),
-            ]
-          : outcomeOf(problem, "created"),
-      );
+      const exists = ["Not created: there is already a key of this name. ", h("a", { href: linkToKey(path) }, "Show it")];
+      redraw(problem.status === 412 ? exists : outcomeOf(problem, "created"));
     }
   };
-  const redraw = (said, isBusy = false) =>
+  const redraw = (said, isBusy = false) => {
+    const error = jsonProblem(value.value);
+    const isAllowed = mayChangeKey(bytesOf(key.value));
+    const disabled = isBusy || !key.value || !isAllowed;
+    value.readOnly = isBusy;
     show(
       panel,
       back(prefix),
       h("h2", { key: "title" }, "New key"),
       h("label", { key: "for name", for: "name" }, "Name"),
       key,
-      /^\s|\s$/.test(key.value) &&
-        h("p.soft", { key: "blank" }, "The name starts or ends with whitespace."),
+      /^\s|\s$/.test(key.value) && h("p.soft", { key: "blank" }, "The name starts or ends with whitespace."),
+      key.value && !isAllowed ? h("p.soft", { key: "right" }, `${session.user} may not write a key of this name.`) : null,
       h("label", { key: "for value", for: "mine" }, "Value"),
       value,
+      jsonHint(error),
       said && h("p.said", { key: "said", role: "alert" }, said),
       h(
         "div.actions",
         { key: "actions" },
-        h(
-          "button.primary",
-          { type: "button", disabled: isBusy || !key.value, onclick: create },
-          "Create",
-        ),
-        h("a.button", { href: linkTo("keys", { prefix }) }, "Cancel"),
+        h("button.primary", { type: "button", disabled: disabled || Boolean(error), onclick: create }, "Create"),
+        error && h("button", { key: "anyway", type: "button", disabled, onclick: create }, "Create anyway"),
+        h("a.button", { key: "cancel", href: linkTo("keys", { prefix }), onclick: () => keep(true) }, "Cancel"),
       ),
     );
-  key.oninput = () => redraw();
+  };
+  panel.oninput = () => {
+    keep(false);
+    redraw();
+  };
   redraw();
   key.focus();
 }

@@ -1,7 +1,9 @@
 // The Leases view: each lease's remaining time, its keys and locks, and revocation.
 
+import { isAdmin, partial } from "./access.js";
 import { Problem, call, mutate } from "./api.js";
-import { h, name, show, table } from "./dom.js";
+import { h, name, reveal, show, table } from "./dom.js";
+import { EVERYTHING } from "./ranges.js";
 import { count, duration, encode, fromBase64, number, percent, toBase64 } from "./text.js";
 import { linkTo, linkToKey, linkToLease, loadPages, more, perform, refresh } from "./view.js";
 
@@ -29,11 +31,14 @@ export function leases(view, given, signal) {
     places.at = -Infinity;
     again();
   };
-  const draw = ({ chosen, rows, next }) =>
+  let isOpening = Boolean(given.lease);
+  const draw = ({ chosen, rows, next }) => {
     show(
       view,
       h("h1", { key: "title" }, "Leases"),
-      given.lease && h("section.panel", { key: "chosen" }, one(given.lease, chosen, places, end)),
+      partial("SEE", EVERYTHING, "leases, keys and locks"),
+      given.lease &&
+        h("section.panel", { key: "chosen", tabindex: -1 }, one(given.lease, chosen, places, end)),
       rows.length
         ? all(rows, given.lease, places)
         : h("p.empty", { key: "none" }, "There are no leases."),
@@ -42,6 +47,9 @@ export function leases(view, given, signal) {
         again();
       }),
     );
+    if (isOpening) reveal(view.querySelector(".panel"));
+    isOpening = false;
+  };
   const again = refresh(signal, EVERY_MS, ask, draw);
 }
 
@@ -54,7 +62,7 @@ function one(id, lease, places, end) {
   const ends = dependents(lease, places);
   const text = `Expires in ${duration(lease.remainingMs)} unless it is renewed. Expiry ${ends.effect}.`;
   return [
-    title(h("button", { type: "button", onclick: end }, "Revoke"), close),
+    title(isAdmin() && h("button", { type: "button", onclick: end }, "Revoke"), close),
     h("p", { key: "end" }, text),
     namesOf(ends, ({ bytes, href, badge }) => h("a", { href }, name(bytes), badgeOf(badge))),
   ];

@@ -1,49 +1,67 @@
 // The Locks view: the holders and waiters of each lock.
 
+import { isAdmin, partial } from "./access.js";
 import { call } from "./api.js";
 import { h, name, show } from "./dom.js";
 import { revoke } from "./leases.js";
+import { AFTER_OWN, isOwn, ofPrefix } from "./ranges.js";
 import { count, decode, duration, fromBase64, number, toBase64 } from "./text.js";
-import { filter, linkToLease, loadPages, more, refresh } from "./view.js";
+import { filter, linkToLease, loadPages, more, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 2000;
 const PAGE = 100;
+/** Number of the node's pages that are loaded and sorted for each page that is shown. */
+const SORTED_PAGES = 4;
 
 export function locks(view, given, signal) {
-  const prefix = toBase64(decode(given.prefix ?? ""));
+  const prefix = decode(given.prefix ?? "");
+  const isShown = (each) => showsOwn(given) || !isOwn(fromBase64(each.name));
   let pages = 1;
   const page = async (after) => {
-    const answer = await call("LockService/List", { prefix, limit: PAGE, after }, signal);
-    const rows = answer.locks ?? [];
-    return { rows, next: answer.more ? rows.at(-1).name : undefined };
+    const request = { prefix: toBase64(prefix), after };
+    const { locks: rows = [], more: hasMore } = await call("LockService/List", request, signal);
+    const next = !hasMore ? undefined : isShown(rows.at(-1)) ? rows.at(-1).name : AFTER_OWN;
+    return { rows: rows.filter(isShown), next };
   };
-  const ask = () => loadPages(pages, page);
-  const free = async (leaseId, held) => {
-    await revoke(leaseId, held);
-    again();
-  };
+  const free = (leaseId, held) => revoke(leaseId, held).then(again);
   const draw = ({ rows, next }) =>
     show(
       view,
       h("h1", { key: "title" }, "Locks"),
-      filter("locks", given.prefix),
+      h("div.tools", { key: "tools" }, filter("locks", given), ownSwitch("locks", given, "locks")),
+      partial("SEE", ofPrefix(prefix), "locks"),
+      next && h("p.note", { key: "cut" }, `Only the first ${count(rows.length, "lock")} by name were compared.`),
       rows.length
         ? h(
             "ul.locks",
             { key: "locks" },
-            rows.map((each) => lock(each, free)),
+            rows
+              .sort(byTrouble)
+              .slice(0, pages * PAGE)
+              .map((each) => lock(each, free)),
           )
-        : h(
-            "p.empty",
-            { key: "none" },
-            given.prefix ? "No lock in use has this prefix." : "No lock is in use.",
-          ),
-      more(next, () => {
+        : h("p.empty", { key: "none" }, given.prefix ? "No lock in use has this prefix." : "No lock is in use."),
+      more(rows.length > pages * PAGE ? true : next, () => {
         pages += 1;
         again();
       }),
     );
-  const again = refresh(signal, EVERY_MS, ask, draw);
+  const again = refresh(signal, EVERY_MS, () => loadPages(pages * SORTED_PAGES, page), draw);
+}
+
+const isOverdue = ({ ageMs, maxHoldMs }) => maxHoldMs !== undefined && number(ageMs) > number(maxHoldMs);
+
+/** Return what makes a lock troublesome, most important first: an overdue holder, the longest wait, the longest hold. */
+const troubleOf = ({ holders = [], waiters = [] }) => [
+  Number(holders.some(isOverdue)),
+  Number(waiters.length > 0),
+  number(waiters[0]?.ageMs),
+  number(holders[0]?.ageMs),
+];
+
+function byTrouble(one, other) {
+  const mine = troubleOf(one);
+  return troubleOf(other).map((value, at) => value - mine[at]).find(Boolean) ?? 0;
 }
 
 function lock(each, free) {
@@ -54,7 +72,7 @@ function lock(each, free) {
   return h(
     "li.lock",
     { key: each.name },
-    h("h2", null, name(fromBase64(each.name)), h("span.badge", null, modeOf(mode, each))),
+    h("h2", null, name(fromBase64(each.name)), badges(mode, each)),
     h(
       "ol.places",
       null,
@@ -63,7 +81,12 @@ function lock(each, free) {
           "li.holds",
           { key: place.place },
           h("span.who", null, owner(place)),
-          h("span", null, `has held it for ${duration(place.ageMs)}`),
+          h(
+            isOverdue(place) ? "span.said" : "span",
+            null,
+            `has held it for ${duration(place.ageMs)}`,
+            isOverdue(place) && `, more than its limit of ${duration(place.maxHoldMs)}`,
+          ),
           h("span.soft", null, "token ", h("b", null, count(place.token))),
           lease(place, () =>
             free(place.leaseId, {
@@ -97,6 +120,15 @@ function blocker(holders, waiters, index) {
     : "a grant";
 }
 
+const badges = (mode, each) =>
+  h(
+    "span.actions",
+    null,
+    each.holders?.some(isOverdue) && h("span.badge.toned.bad", null, "held too long"),
+    each.waiterCount && h("span.badge.toned.warn", null, `${count(each.waiterCount)} waiting`),
+    h("span.badge", null, modeOf(mode, each)),
+  );
+
 function modeOf(mode, { capacity, holderCount }) {
   if (mode === "LOCK_MODE_COUNTED") return `${number(holderCount)} of ${capacity} permits`;
   return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
@@ -107,6 +139,6 @@ const lease = (place, free) =>
   h(
     "span.actions",
     null,
-    free && h("button", { type: "button", onclick: free }, "Free"),
+    free && isAdmin() && h("button", { type: "button", onclick: free }, "Free"),
     h("a", { href: linkToLease(place.leaseId) }, "lease"),
   );

@@ -1,62 +1,87 @@
-// The page frame: navigation between views, the status of the serving node, and the access token.
+// The page frame: navigation between views, the cluster's name, the status of the serving node, and the user.
 
-import { call, connection, hasMajority, setToken, token } from "./api.js";
+import { granted, identify, needsLogin, session } from "./access.js";
+import { call, connection, hasMajority, token } from "./api.js";
 import { changes } from "./changes.js";
 import { cluster } from "./cluster.js";
 import { contention } from "./contention.js";
-import { choose, h, show } from "./dom.js";
+import { h, show } from "./dom.js";
 import { keys } from "./keys.js";
 import { leases } from "./leases.js";
 import { locks } from "./locks.js";
+import { login, logout } from "./login.js";
+import { runs } from "./runs.js";
 import { decode, plain } from "./text.js";
 import { linkTo, placeOf, refresh } from "./view.js";
 
-const VIEWS = { cluster, keys, locks, leases, contention, changes };
+const VIEWS = { cluster, keys, changes, locks, leases, contention, runs };
+/** The right without which a view has nothing to show. */
+const RIGHTS = { keys: "READ", changes: "READ", runs: "READ", locks: "SEE" };
 const STATUS_MS = 3000;
 const view = document.getElementById("view");
 let open = new AbortController();
+/** The name of the open view, which is empty until the node has said who the user is. */
 let shown = "";
+
+const title = (each) => (each === "login" ? "Log in" : each[0].toUpperCase() + each.slice(1));
+const offered = () =>
+  needsLogin() ? [] : Object.keys(VIEWS).filter((each) => !RIGHTS[each] || granted(RIGHTS[each]).length);
 
 /** Open the view named in the URL. If that view is already open, its DOM elements are reused. */
 function go() {
   const place = placeOf(location.hash);
-  const chosen = place.view in VIEWS ? place.view : "cluster";
+  const views = offered();
+  const wantsLogin = needsLogin() || (place.view === "login" && !session.user && !token());
+  const chosen = wantsLogin ? "login" : views.includes(place.view) ? place.view : "cluster";
+  const isNew = chosen !== shown;
   open.abort();
   open = new AbortController();
-  if (chosen !== shown) {
+  if (isNew) {
     view.replaceChildren(h("h1", null, title(chosen))); // placeholder until the view has loaded its data
     window.scrollTo(0, 0);
   }
   shown = view.dataset.view = chosen;
-  const { key } = place.given;
-  document.title = `${key ? plain(decode(key)) : title(chosen)} · kvraft`;
-  show(
-    document.getElementById("views"),
-    Object.keys(VIEWS).map((each) =>
-      h(
-        "a",
-        { key: each, href: linkTo(each), "aria-current": each === chosen && "page" },
-        title(each),
-      ),
-    ),
-  );
-  document
-    .querySelector("#views [aria-current]")
-    .scrollIntoView({ block: "nearest", inline: "nearest" });
-  VIEWS[chosen](view, place.given, open.signal);
+  drawFrame();
+  const link = (each) =>
+    h("a", { key: each, href: linkTo(each), "aria-current": each === chosen && "page" }, title(each));
+  show(document.getElementById("views"), views.map(link));
+  document.querySelector("#views [aria-current]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
+  if (!wantsLogin) VIEWS[chosen](view, place.given, open.signal);
+  else if (isNew) login(view, loggedIn);
 }
 
-const title = (each) => each[0].toUpperCase() + each.slice(1);
+function loggedIn() {
+  go();
+  view.focus();
+  poll();
+}
 
-function drawNode({ header, leader, quorumReachable }) {
+/** Show the cluster's name in the header and the tab, and the user with a button to log in or out. */
+function drawFrame() {
+  const { key } = placeOf(location.hash).given;
+  const subject = key && shown === "keys" ? plain(decode(key)) : title(shown);
+  document.title = [connection.clusterName, subject, "kvraft"].filter(Boolean).join(" · ");
+  show(document.getElementById("cluster"), connection.clusterName);
+  const isOff = session.mode === "ACCESS_MODE_OFF";
+  show(
+    document.getElementById("session"),
+    session.user && h("span", { title: "The user who is logged in" }, session.user),
+    shown !== "login" &&
+      (token()
+        ? h("button", { type: "button", onclick: logout }, "Log out")
+        : !isOff && !session.user && h("a.button", { href: linkTo("login") }, "Log in")),
+  );
+}
+
+function drawNode({ header, leader, quorumReachable, clusterName = "" }) {
   if (quorumReachable) hasMajority();
-  const standing =
-    header.node === leader ? "is the leader" : leader ? `follows ${leader}` : "has no leader";
+  connection.clusterName = clusterName;
+  const standing = header.node === leader ? "is the leader" : leader ? `follows ${leader}` : "has no leader";
   show(
     document.getElementById("answering"),
     h(quorumReachable ? "span.dot.good" : "span.dot.bad"),
     h("b", null, header.node),
-    ` ${quorumReachable ? standing : "cannot reach a quorum"}`,
+    h("span", null, ` ${quorumReachable ? standing : "cannot reach a quorum"}`),
   );
 }
 
@@ -65,28 +90,23 @@ function drawSilence() {
   if (connection.lostAt) show(place, h("span.dot.bad"), "not responding");
 }
 
-/** Prompt the user for the access token, and return whether the token may have changed. */
-async function enterToken() {
-  const input = h("input", { id: "secret", type: "password", autocomplete: "off" });
-  input.value = token();
-  const text = "Enter a token only if the cluster requires one. The token is discarded when this tab closes.";
-  const choice = await choose(
-    "Access token",
-    [h("p", null, text), h("label", { for: "secret" }, "Token"), input],
-    { use: "Use", forget: "Forget" },
-  );
-  if (choice) setToken(choice === "use" ? input.value : "");
-  return Boolean(choice);
+let isOutdated = true;
+
+async function load(signal) {
+  if (await identify(signal)) isOutdated = true;
+  return needsLogin() ? null : call("ClusterService/Status", {}, signal);
 }
 
+function draw(status) {
+  if (status) drawNode(status);
+  else show(document.getElementById("answering"));
+  if (isOutdated) go();
+  else drawFrame();
+  isOutdated = false;
+}
+
+view.replaceChildren();
 connection.addEventListener("change", drawSilence);
 document.getElementById("skip").onclick = () => view.focus();
-document.getElementById("token").onclick = async () => (await enterToken()) && go();
-addEventListener("hashchange", go);
-go();
-refresh(
-  new AbortController().signal,
-  STATUS_MS,
-  (signal) => call("ClusterService/Status", {}, signal),
-  drawNode,
-);
+addEventListener("hashchange", () => shown && go());
+const poll = refresh(new AbortController().signal, STATUS_MS, load, draw);

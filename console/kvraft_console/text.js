@@ -6,6 +6,8 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Co}\p{Cs}\p{Zl}\p{Zp}]|(?! )\p{Zs}/u;
 
 export const bytesOf = (text) => new TextEncoder().encode(text);
+export const equal = (one, other) =>
+  one.length === other.length && one.every((byte, index) => byte === other[index]);
 export const hex = (byte) => byte.toString(16).padStart(2, "0");
 
 /** Decode bytes as UTF-8, or return null if they are invalid. */

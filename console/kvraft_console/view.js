@@ -2,6 +2,7 @@
 
 import { Problem, connection, outcomeOf } from "./api.js";
 import { h, show } from "./dom.js";
+import { isOwn } from "./ranges.js";
 import { bytesOf, clock, decode, encode, plain, textOf } from "./text.js";
 
 // -- URLs: the fragment holds the view and its parameters, as in `#keys?prefix=item/&key=item/456`
@@ -118,22 +119,23 @@ function due(loop, signal, ms) {
 const TYPING_MS = 250;
 let timer;
 
-/** Create the prefix filter field. The leading part `within` is applied but not displayed. */
-export function filter(view, prefix = "", within = "") {
-  const bytes = decode(prefix.slice(within.length));
+/** Create a field that narrows a view's list by setting the URL parameter `parameter`. */
+export function filter(view, given, parameter = "prefix", label = "Prefix") {
+  const bytes = decode(given[parameter] ?? "");
   const typed = (field) => {
     clearTimeout(timer);
     timer = setTimeout(() => {
+      const { prefix, own } = given;
       if (field.isConnected)
-        location.replace(linkTo(view, { prefix: within + encode(bytesOf(field.value)) }));
+        location.replace(linkTo(view, { prefix, own, [parameter]: encode(bytesOf(field.value)) }));
     }, TYPING_MS);
   };
   return h(
     "form.filter",
-    { key: `filter ${within}`, role: "search", onsubmit: (event) => event.preventDefault() },
-    h("label", { for: "prefix" }, "Prefix"),
+    { key: "filter", role: "search", onsubmit: (event) => event.preventDefault() },
+    h("label", { for: parameter }, label),
     h("input", {
-      id: "prefix",
+      id: parameter,
       type: "search",
       autocomplete: "off",
       autocapitalize: "off",
@@ -141,6 +143,23 @@ export function filter(view, prefix = "", within = "") {
       value: textOf(bytes) ?? plain(bytes),
       oninput: (event) => typed(event.target),
     }),
+  );
+}
+
+/** Return whether a view shows kvraft's own records and locks: on request, or if its prefix names them. */
+export const showsOwn = ({ own, prefix = "" }) => Boolean(own) || isOwn(decode(prefix));
+
+/** Create the checkbox that shows kvraft's own records and locks. */
+export function ownSwitch(view, given, what = "records") {
+  const onchange = ({ target }) => location.replace(linkTo(view, { ...given, own: target.checked ? "1" : "" }));
+  return (
+    !isOwn(decode(given.prefix ?? "")) &&
+    h(
+      "label.switch",
+      { key: "own" },
+      h("input", { type: "checkbox", checked: Boolean(given.own), onchange }),
+      `Show kvraft's own ${what}`,
+    )
   );
 }
 
@@ -162,6 +181,17 @@ export const more = (next, onclick) =>
 
 // -- Actions: one dialog previews the change, asks for confirmation, and shows the result
 
+/** Return a condition that compares a property of a key or lock, named in base64, with an integer. */
+export const equals = (key, target, integer) => ({
+  clause: { key, target, operator: "OPERATOR_EQUAL", operands: [{ integer }] },
+});
+
+/** Name the cluster that an action would change. */
+export const inCluster = () =>
+  connection.clusterName
+    ? h("p.target", { key: "cluster" }, "In the cluster ", h("b", null, connection.clusterName))
+    : h("p.target", { key: "cluster" }, "In the unnamed cluster at ", h("b", null, location.host));
+
 /**
  * Run an action in a dialog. The second argument has the verb's forms, such as ["Revoke", "Revoking", "revoked"].
  * `prepare()` returns the preview, and `act(waiting)` performs the action and returns the success message. Both may
@@ -176,8 +206,8 @@ export async function perform(title, [verb, doing, done], prepare, act) {
   const close = (text) =>
     h("button", { key: text, value: "", formnovalidate: true, autofocus: true }, text);
   const draw = (content, ...buttons) => {
-    show(form, heading, content, h("div.actions", { key: "actions" }, buttons));
-    form.querySelector("input, [autofocus]")?.focus();
+    show(form, heading, inCluster(), content, h("div.actions", { key: "actions" }, buttons));
+    form.querySelector("input, textarea, [autofocus]")?.focus();
   };
   const busy = (text) => draw(h("p.soft", { key: "busy", role: "status" }, text));
   const end = (kind, ...text) => draw(h(kind, { key: "end", role: "alert" }, text), close("Close"));

@@ -46,16 +46,22 @@ class Page:
         for domain in ("Page", "Runtime", "Log", "Network"):
             self.call(f"{domain}.enable")
 
-    def call(self, method: str, **params: Any) -> dict[str, Any]:
+    def _send(self, method: str, params: dict[str, Any]) -> int:
         self._last += 1
         message: dict[str, Any] = {"id": self._last, "method": method, "params": params}
         if self._session:
             message["sessionId"] = self._session
-        os.write(self._write, json.dumps(message).encode() + b"\0")
+        data = json.dumps(message).encode() + b"\0"
+        while data:
+            data = data[os.write(self._write, data) :]
+        return self._last
+
+    def call(self, method: str, **params: Any) -> dict[str, Any]:
+        number = self._send(method, params)
         deadline = time.monotonic() + ANSWER_SECONDS
         while True:
             heard = self._message(deadline, method)
-            if heard.get("id") == self._last:
+            if heard.get("id") == number:
                 assert "error" not in heard, heard
                 return heard["result"]
             self._note(heard)
@@ -78,6 +84,8 @@ class Page:
             self.complaints.append(json.dumps(params["args"]))
         elif method == "Log.entryAdded" and params["entry"]["level"] in {"error", "warning"}:
             self.complaints.append(f"{params['entry']['text']} {params['entry'].get('url')}")
+        elif method == "Page.javascriptDialogOpening":  # leave a page that has unsaved text
+            self._send("Page.handleJavaScriptDialog", {"accept": True})
         elif method == "Network.requestWillBeSent":
             self.requests.append(params["request"]["url"])
 

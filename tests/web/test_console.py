@@ -1,15 +1,15 @@
 """The console in a real browser, before three real nodes."""
+# ruff: noqa: F811 - tests name the imported fixtures
 
 import json
 import os
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from itertools import count
 from urllib.parse import quote
 
-import browser
 import pytest
+from console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
 from processes import kill
 
 from kvraft.cli.admin import local_cluster
@@ -18,15 +18,10 @@ from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
-BINARY = browser.find()
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(BINARY is None, reason="no browser found (Debian: apt install chromium)"),
-]
+pytestmark = [pytest.mark.slow, NEEDS_BROWSER]
 MANY = 10_000
 BROWSE_S = 3.0
 """For a page of names, on a busy machine; alone it takes a tenth of a second."""
-OPENINGS = count()
 
 
 def start(cluster):
@@ -49,76 +44,6 @@ def cluster(tmp_path_factory):
 def kv(cluster):
     with Client(cluster.endpoints) as kv:
         yield kv
-
-
-class Console:
-    """The page of one node, as its reader uses it."""
-
-    def __init__(self, page, cluster):
-        self.page, self.node = page, cluster.nodes[0]
-
-    def open(self, fragment, node=None):
-        """Load the page anew: only the address before the fragment decides that."""
-        self.node = node or self.node
-        self.page.visit(f"http://{self.node.http}/?{next(OPENINGS)}#{fragment}")
-
-    def text(self, selector="#view"):
-        return self.page.tell(f"document.querySelector({json.dumps(selector)})?.innerText") or ""
-
-    def shows(self, *texts, selector="#view"):
-        for text in texts:
-            place = f"document.querySelector({json.dumps(selector)})"
-            self.page.until(f"{place}?.innerText.includes({json.dumps(text)})")
-
-    def click(self, text, within="body"):
-        """Click the button or link with this text, once it is there."""
-        find = (
-            f"[...document.querySelectorAll({json.dumps(f'{within} :is(button, a)')})].find("
-            f"(each) => !each.disabled && each.innerText.split(/\\n/)[0] === {json.dumps(text)})"
-        )
-        self.page.until(f"!!{find}")
-        self.page.tell(f"{find}.click()")
-
-    def hide(self, hidden):
-        """Tell the page that its tab is hidden, or seen again."""
-        self.page.tell(
-            f"Object.defineProperty(document, 'hidden', {{ value: {hidden}, configurable: true }});"
-            "document.dispatchEvent(new Event('visibilitychange'))"
-        )
-
-    def edit(self, text):
-        """Replace the value in the editor."""
-        self.page.until("document.activeElement.tagName === 'TEXTAREA'")
-        self.page.tell("document.activeElement.select()")
-        self.page.write(text)
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory):
-    with browser.page(BINARY, tmp_path_factory.mktemp("profile")) as page:
-        yield page
-
-
-@pytest.fixture
-def console(tab, cluster):
-    """A console; nothing may be complained of or asked elsewhere."""
-    tab.complaints.clear()
-    tab.requests.clear()
-    tab.size(1280, 800)
-    yield Console(tab, cluster)
-    tab.tell("0")  # what was said before this answer has been heard
-    assert tab.complaints == []
-    ours = tuple(f"http://{node.http}/" for node in cluster.nodes)
-    assert [url for url in tab.requests if not url.startswith(ours)] == []
-
-
-def expect_complaint(console, text):
-    """Browsers report each refused request, also one that was meant to be refused."""
-    console.page.tell("0")
-    found = [each for each in console.page.complaints if text in each]
-    assert found
-    for each in found:
-        console.page.complaints.remove(each)
 
 
 def test_a_store_that_is_full_by_memory_is_shown_as_full(console):
@@ -444,8 +369,8 @@ def test_typing_narrows_the_list_and_keeps_the_focus(console, kv):
         kv.put(f"fruit/{name}", "")
     console.open("keys?prefix=fruit/")
     console.shows("banana", selector=".names")
-    console.page.tell("document.getElementById('prefix').focus()")
-    for text, left in (("a", 2), ("p", 2), ("p", 1)):
+    console.page.tell("document.getElementById('search').focus()")
+    for text, left in (("a", 3), ("p", 2), ("p", 1)):
         console.page.write(text)
         console.page.until(f"document.querySelectorAll('.names li').length === {left}")
         assert console.page.tell("document.activeElement.id") == "prefix"
@@ -470,23 +395,6 @@ def test_changes_go_on_without_a_gap(console, kv):
     console.hide("false")
     console.shows("while hidden", "seen → deleted")
     assert console.text(".events").count("news/") == 4
-
-
-def test_a_cluster_that_was_begun_anew_is_shown_from_its_beginning(console, kv):
-    kv.put("anew/first", "1")
-    console.open("changes?prefix=anew/")
-    console.shows("Live", "anew/first")
-    console.hide("true")
-    console.page.tell(
-        "real = fetch; window.fetch = (path, given) => {"
-        "  const hasSeen = path.startsWith('/v1/watch') && given.headers['Last-Event-ID'] !== 0;"
-        "  return real(path, hasSeen ? { headers: { 'Last-Event-ID': 1e9 } } : given);"
-        "}"
-    )
-    console.hide("false")
-    kv.put("anew/second", "2")
-    console.shows("anew/first", "anew/second")
-    expect_complaint(console, "400")
 
 
 def test_a_page_of_another_cluster_changes_nothing(console, kv):
@@ -550,20 +458,6 @@ def test_a_page_that_cannot_begin_says_what_it_needs(console):
         console.shows("a browser of 2022 or later")
     finally:
         console.page.call("Network.setBlockedURLs", urls=[])
-
-
-def test_earlier_versions_can_be_read(console, kv):
-    for value in ("first", "second", "third"):
-        kv.put("past/key", value)
-    console.open("keys?prefix=past/&key=past/key")
-    console.shows("third", selector=".value")
-    for value in ("second", "first"):
-        console.click("Earlier")
-        console.shows(value, selector=".value")
-    assert "Earlier\n" not in console.text(".actions")
-    kv.put("past/key", "fourth")
-    console.click("Current version")
-    console.shows("fourth", selector=".value")
 
 
 ODD_KEYS = (
@@ -637,6 +531,10 @@ def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster
     os.kill(hanging.pid(), signal.SIGSTOP)
     try:
         console.shows(f"{hanging.name} does not respond", "has not responded for")
+        kv.put("lag", "")
+        lagging = "[...document.querySelectorAll('[data-title=Lag]')].filter("
+        lagging += "(cell) => /entr/.test(cell.innerText)).map((cell) => cell.parentNode.key)"
+        console.page.until(f"{lagging}.join() === '{hanging.name}'")
         console.open("cluster", follower)
         console.shows(f"{leader.name} is the leader", f"{hanging.name} does not respond")
         assert "Healthy" not in console.text()
@@ -769,6 +667,10 @@ def test_the_keyboard_is_enough(console, kv):
     page.press("ArrowDown")
     page.press("Enter")
     console.shows("old", selector=".value")
+    page.press("Escape")
+    page.until("document.activeElement.innerText === 'key'")
+    page.press("Enter")
+    console.shows("old", selector=".value")
     tab_to("Edit")
     page.press("Enter")
     console.edit("new")
@@ -776,22 +678,6 @@ def test_the_keyboard_is_enough(console, kv):
     page.press("Enter")
     console.shows("new", selector=".value")
     assert kv.get("board/key").value == b"new"
-
-
-def test_the_token_goes_with_each_request(console):
-    console.open("keys")
-    console.shows("Keys")
-    console.page.tell(
-        "seen = []; real = fetch; window.fetch = (path, given) => "
-        "(seen.push(given.headers?.Authorization), real(path, given)); 0"
-    )
-    console.click("Token")
-    console.page.write("secret")
-    console.page.press("Enter")
-    console.page.until("seen.includes('Bearer secret')")
-    console.click("Token")
-    console.click("Forget")
-    console.page.until("seen.at(-1) === undefined")
 
 
 CONTRAST = """(() => {
@@ -825,7 +711,7 @@ CONTRAST = """(() => {
 READ = (
     ("cluster", "is the leader"), ("keys?prefix=wide/", "json"), ("keys?key=wide/json", "Edit"),
     ("keys?prefix=wide/&new=1", "Create"), ("locks", "Locks"), ("leases", "Expires in"),
-    ("contention", "Keys with"), ("changes", "Live"),
+    ("contention", "Keys with"), ("changes", "Live"), ("runs", "Dead letters"),
 )  # fmt: skip
 
 

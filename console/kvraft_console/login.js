@@ -1,0 +1,82 @@
+// Logging in with a name and password or with a token, and logging out.
+
+import { identify, session } from "./access.js";
+import { Problem, call, setToken, token } from "./api.js";
+import { choose, h, show } from "./dom.js";
+import { forgetDrafts, hasDrafts } from "./drafts.js";
+
+/** Render the login form in `view`. `done` is called when the node has accepted the credential. */
+export function login(view, done) {
+  const input = (id, type, autocomplete) =>
+    h("input", { key: id, id, type, autocomplete, autocapitalize: "off", required: true });
+  const user = input("user", "text", "username");
+  const password = input("password", "password", "current-password");
+  const secret = input("secret", "password", "off");
+  const form = h("form.panel.login", { key: "login" });
+  let usesToken = false;
+  const label = (field, text) => h("label", { key: text, for: field.id }, text);
+  const redraw = (said, isBusy = false) =>
+    show(
+      form,
+      h("h1", { key: "title" }, "Log in"),
+      usesToken
+        ? [label(secret, "Token"), secret]
+        : [label(user, "User name"), user, label(password, "Password"), password],
+      said && h("p.said", { key: "said", role: "alert" }, said),
+      h(
+        "div.actions",
+        { key: "actions" },
+        h("button.primary", { disabled: isBusy }, "Log in"),
+        h("button", { type: "button", onclick: turn }, usesToken ? "Use a password" : "Use a token"),
+      ),
+      h("p.note", { key: "note" }, "The login lasts until you log out or close this tab."),
+    );
+  const turn = () => {
+    usesToken = !usesToken;
+    redraw();
+    form.querySelector("input").focus();
+  };
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    redraw(null, true);
+    try {
+      await use(usesToken ? secret.value.trim() : await tokenOf(user.value, password.value));
+      done();
+    } catch (problem) {
+      if (!(problem instanceof Problem)) throw problem;
+      redraw(`Not logged in: ${problem.message}.`);
+      (usesToken ? secret : password).select();
+    }
+  };
+  redraw(session.isRejected && token() && "The node no longer accepts your login. Log in again.");
+  show(view, form);
+  user.focus();
+}
+
+async function tokenOf(user, password) {
+  setToken("");
+  return (await call("AccessService/Login", { user, password })).token;
+}
+
+/** Send a token with all further requests, unless the node rejects it. */
+async function use(text) {
+  // A browser refuses to send other characters in a header.
+  if (/^[!-~]+$/.test(text)) {
+    setToken(text);
+    await identify();
+    // While access control is off, a proxy in front of the node may be what needs the token.
+    if (session.user || session.mode === "ACCESS_MODE_OFF") return;
+  }
+  setToken("");
+  await identify();
+  throw new Problem({ detail: "the token is unknown, expired or revoked" });
+}
+
+/** Discard the token and everything that the tab has loaded with it. */
+export async function logout() {
+  const text = "Logging out discards the text that you have not saved.";
+  if (hasDrafts() && !(await choose("Log out?", h("p", null, text), { delete: "Log out" }))) return;
+  forgetDrafts();
+  setToken("");
+  location.reload();
+}

@@ -1,0 +1,137 @@
+// Renders a value as JSON, text or bytes.
+
+import { directionOf, h, name } from "./dom.js";
+import { indented } from "./json.js";
+import { bytesOf, hex, size, textOf } from "./text.js";
+
+/** Renders values. `redraw` is called when the user selects another format. */
+export class ValueView {
+  #chosen = null;
+  #isWhole = false;
+  #last = {};
+
+  constructor(redraw) {
+    this.redraw = redraw;
+  }
+
+  #form(bytes) {
+    const known = Object.keys(formsOf(bytes));
+    return known.includes(this.#chosen) ? this.#chosen : known[0];
+  }
+
+  /** Render the format selector, unless only one format applies. */
+  forms(bytes) {
+    const known = Object.keys(formsOf(bytes));
+    const pick = (form) => {
+      this.#chosen = form;
+      this.redraw();
+    };
+    const button = (form) => {
+      const pressed = String(form === this.#form(bytes));
+      const given = { type: "button", "aria-pressed": pressed, onclick: () => pick(form) };
+      return h("button", { key: form, ...given }, form);
+    };
+    const legend = h("legend", null, "Show as");
+    return known.length > 1 && h("fieldset.forms", null, legend, known.map(button));
+  }
+
+  /** Render the value. The result is cached, because the value may be large. */
+  value(bytes) {
+    const [form, isWhole] = [this.#form(bytes), this.#isWhole];
+    const last = this.#last;
+    if (last.bytes !== bytes || last.form !== form || last.isWhole !== isWhole) {
+      const showAll = () => {
+        this.#isWhole = true;
+        this.redraw();
+      };
+      this.#last = { bytes, form, isWhole, nodes: drawValue(bytes, form, isWhole, showAll) };
+    }
+    return this.#last.nodes;
+  }
+}
+
+// -- The formats, and deciding whether a value can be edited as text
+
+const CONTROL = /[\0-\x08\x0b-\x1f\x7f]/;
+/** Number of characters shown initially, because a browser lays out a megabyte of text slowly. */
+const SHOWN = 64 * 1024;
+const PREVIEW = 120;
+/** Bytes per line of a hex dump. Narrow screens show half as many, without offsets. */
+const WIDE = 16;
+
+/** Return the value as text with a function that encodes edits, or null if a text area would alter the value. */
+export function editable(bytes) {
+  const stored = textOf(bytes);
+  if (stored === null) return null;
+  const end = stored.includes("\r\n") ? "\r\n" : "\n";
+  const text = stored.replaceAll(end, "\n");
+  if (CONTROL.test(text) || text.replaceAll("\n", end) !== stored) return null;
+  return { text, bytesOf: (edited) => bytesOf(edited.replaceAll("\n", end)) };
+}
+
+function dump(bytes, width) {
+  const lines = [];
+  for (let at = 0; at < bytes.length; at += width) {
+    const row = Array.from(bytes.subarray(at, at + width));
+    const text = row
+      .map((byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : "·"))
+      .join("");
+    const offset = width === WIDE ? `${at.toString(16).padStart(6, "0")}  ` : "";
+    lines.push(
+      `${offset}${row
+        .map(hex)
+        .join(" ")
+        .padEnd(width * 3)} ${text}`,
+    );
+  }
+  return lines.join("\n");
+}
+
+const forms = new WeakMap();
+
+/** Return the display formats that apply to a value, best first. */
+function formsOf(bytes) {
+  if (!forms.has(bytes)) forms.set(bytes, suitable(bytes));
+  return forms.get(bytes);
+}
+
+function suitable(bytes) {
+  const text = textOf(bytes);
+  const raw = { Bytes: () => dump(bytes, innerWidth < 600 ? WIDE / 2 : WIDE) };
+  if (text === null) return raw;
+  if (CONTROL.test(text.replaceAll("\r\n", "\n"))) return { ...raw, Text: () => text };
+  const json = indented(text);
+  return { ...(json !== null && { JSON: () => json }), Text: () => text, ...raw };
+}
+
+/** Return a one-line preview of a value. */
+export function preview(bytes) {
+  const start = bytes.subarray(0, PREVIEW);
+  const text = textOf(
+    bytes.length > PREVIEW
+      ? start.subarray(0, start.findLastIndex((byte) => byte < 0x80) + 1)
+      : start,
+  );
+  if (!bytes.length) return "empty";
+  return text ? [name(bytesOf(text)), bytes.length > PREVIEW && "…"] : size(bytes.length);
+}
+
+/** Render a value in the given format. Long values are truncated unless `all` is true. */
+export function drawValue(bytes, form, all, showAll) {
+  if (!bytes.length) return h("p.empty", { key: "value" }, "The value is empty.");
+  const text = formsOf(bytes)[form]();
+  const cut = !all && text.length > SHOWN;
+  return [
+    h(
+      "pre.value",
+      { key: "value", tabindex: 0, role: "group", "aria-label": "Value", dir: form === "Text" && directionOf(text) },
+      cut ? text.slice(0, SHOWN) : text,
+    ),
+    cut &&
+      h(
+        "button.more",
+        { key: "all", type: "button", onclick: showAll },
+        `Show all ${size(bytes.length)}`,
+      ),
+  ];
+}
