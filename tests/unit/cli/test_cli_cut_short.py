@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -57,14 +58,12 @@ def test_ctrl_c_without_an_identity_says_where_to_look(begin, node, method, word
 
 
 def test_ctrl_c_says_nothing_of_reads_and_unsent_requests(begin, node):
-    node.script["Get"] = [node.hang]
-    reading = begin("get", "k", "--timeout", "60")
-    until(lambda: node.named("Get"), 30.0)
-    node.calls.clear()
-    node.script["Status"] = [node.hang] * 1_000
-    writing = begin("put", "k", "v", "--timeout", "60")
-    until(lambda: node.named("Status"), 30.0)
-    for process in (reading, writing):
+    # One process at a time, because the reader's retries also send status requests.
+    for method, words in ("Get", ["get", "k"]), ("Status", ["put", "k", "v"]):
+        node.calls.clear()
+        node.script[method] = [node.hang] * 1_000
+        process = begin(*words, "--timeout", "60")
+        until(partial(node.named, method), 30.0)
         process.send_signal(signal.SIGINT)
         assert (process.communicate(timeout=60)[1], process.returncode) == ("", 130)
 
