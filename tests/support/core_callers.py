@@ -22,6 +22,7 @@ from kvraft.core.access_commands import (
 from kvraft.core.limits import RequestLimits
 from kvraft.core.validation import validate
 from kvraft_chaos.model.callers import OF_NODES
+from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.needs import attached_lease, parts_of
 from kvraft_chaos.simulation.access_traffic import ADMIN, ROLES, USERS, AccessCommands
 from kvraft_chaos.simulation.applied_log import bare
@@ -132,6 +133,8 @@ class CallerPair(EtcdPair):
         machine, model = self.machine, self.model
         owners = {lease_id: machine.lease_owner(lease_id) for lease_id in model.leases}
         assert owners == {lease_id: lease.owner for lease_id, lease in model.leases.items()}
+        deadlines = [record.attach_deadline_ms or NEVER for _, record in machine.places()]
+        assert deadlines == [place.attached_until_ms for place in model.places]
         quotas = model.quotas
         assert list(machine.quotas()) == [
             (quota, *quotas.known_use(prefix, model.entries), quotas.uncounted.get(prefix))

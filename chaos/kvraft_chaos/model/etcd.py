@@ -118,6 +118,8 @@ class Etcd(Writes):
                 yield EtcdStep(operation, 1, self._revision_so_far(), replaced)
             case EtcdDelete():
                 removed = selected(operation, self.entries)
+                if operation.range_end:  # the store also visits the keys that it has just deleted
+                    self.touch(len(selected(operation, self.entries_before)) - len(removed))
                 self.remove([entry.key for entry in removed])
                 yield EtcdStep(operation, len(removed), self._revision_so_far(), removed)
             case EtcdRange(revision=revision):

@@ -9,6 +9,7 @@ from kvraft.api.gateway import Gateway
 from kvraft.core import authorization, concealment
 from kvraft.core.access import Access
 from kvraft.core.access_commands import Caller, Mode, Verb
+from kvraft.core.access_machine import AccessMachine
 from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import Request, Txn
 from kvraft.core.deduplication import Outcomes
@@ -209,9 +210,9 @@ def revoked_holder_loses_its_lock_early() -> Patch:
 @mutant(LOCKS, "wrong-lock-changes")
 def revoked_waiter_is_granted() -> Patch:
     """Bug: a waiter that has lost its right still gets the lock."""
-    is_revoked = StateMachine._is_revoked  # noqa: SLF001 - the bug is injected here
+    is_revoked = AccessMachine._is_revoked  # noqa: SLF001 - the bug is injected here
 
-    def of_holders(self: StateMachine, request_id: int, record: Any) -> bool:
+    def of_holders(self: AccessMachine, request_id: int, record: Any) -> bool:
         return bool(record.tokens) and is_revoked(self, request_id, record)
 
-    return replaced(StateMachine, "_is_revoked", of_holders)
+    return replaced(AccessMachine, "_is_revoked", of_holders)
