@@ -225,7 +225,7 @@ class ClusterService:
             learners=seen.learners,
             disk_free_bytes=self._host_status.free_disk_bytes(),
             certificate_end_s=self._host_status.certificate_end_s(),
-            access_mode=node.machine.access.mode.value,
+            access_mode=f"ACCESS_MODE_{node.machine.access.mode.name}",
         )
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))

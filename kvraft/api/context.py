@@ -7,7 +7,9 @@ from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.needs import ADMIN
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.credentials import ABSENT, Credential, Need
+from kvraft.replica.credentials import ABSENT as ABSENT  # noqa: PLC0414 - for the frontends
+from kvraft.replica.credentials import Credential as Credential  # noqa: PLC0414
+from kvraft.replica.credentials import Need
 
 FENCE_KEY: Final = "kvraft-fence"
 """The metadata key for fencing tokens. A method that does not declare the key rejects it."""

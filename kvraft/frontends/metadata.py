@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft.api.context import FENCE_KEY, RequestContext
+from kvraft.api.context import ABSENT, FENCE_KEY, Credential, RequestContext
 from kvraft.api.errors import CallError, Wording, invalid, status_of
 from kvraft.api.services import Method, Services
-from kvraft.replica.credentials import ABSENT, Credential
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
@@ -25,7 +24,7 @@ def token_credential(texts: Iterable[str]) -> Credential | None:
 
     Differing tokens are joined into one that is never valid, because either could be meant.
     """
-    tokens = {}
+    tokens: dict[str, None] = {}
     for text in texts:
         if token := (text[7:] if text[:7].lower() == _BEARER else text).strip():
             tokens[token] = None

@@ -1,5 +1,6 @@
 """A watch hub; the test controls its history and clock."""
 
+from kvraft.core.access import Access
 from kvraft.core.history import Cause, Event, Revision
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.watches import Kind, Message, Watcher, WatchHub, WatchSpec
@@ -27,6 +28,7 @@ class FakePast:
     """The history that the test wrote."""
 
     def __init__(self) -> None:
+        self.access = Access()
         self.revision = 1
         self.compacted_revision = 1
         self.kept: list[Revision] = []

@@ -7,6 +7,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from kvraft.api.context import ABSENT, Credential
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
@@ -21,7 +22,6 @@ from kvraft.frontends.grpc.status import (
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
-from kvraft.replica.credentials import ABSENT, Credential
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:

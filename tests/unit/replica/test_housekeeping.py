@@ -33,9 +33,22 @@ class Host:
         self.started_again += 1
 
 
+def fake_replica(**attributes):
+    return Mock(access_problem=Mock(return_value=None), **attributes)
+
+
+def test_a_peer_port_that_bypasses_access_control_is_logged_once_each_time():
+    host, replica = Host(), fake_replica(leader="n2")
+    replica.access_problem.side_effect = [None, "open", "open", None, "open"]
+    housekeeping = Housekeeping(replica, host, host.limit)
+    for _ in range(5):
+        housekeeping.check()
+    assert host.lines == ["open", "open"]
+
+
 def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
     """Containers can be resized in place."""
-    host, replica = Host(), Mock(leader="n2")
+    host, replica = Host(), fake_replica(leader="n2")
     housekeeping = Housekeeping(replica, host, host.limit)
     for mebibytes in (1_024, 1_030, 2_048, 500):
         host.limit = mebibytes * MIB
@@ -47,7 +60,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
 
 
 def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
-    host, replica = Host(), Mock()
+    host, replica = Host(), fake_replica()
     replica.leader = replica.name
     replica.admission.memory.shortage.side_effect = ["too much", "too much", None, "too much"]
     housekeeping = Housekeeping(replica, host, host.limit)
@@ -59,7 +72,7 @@ def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
 
 
 def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
-    host, replica = Host(free=5 * MIB), Mock(leader="n2")
+    host, replica = Host(free=5 * MIB), fake_replica(leader="n2")
     replica.handover.watch_disk.return_value = "n3"
     Housekeeping(replica, host, host.limit).check()
     assert host.lines == ["only 5 MiB of disk space left: handing leadership over to n3"]
@@ -72,7 +85,7 @@ def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
 )
 def test_a_process_without_memory_for_a_second_state_starts_again(used, limit, starts_again):
     host = Host(limit=limit * MIB, used=used * MIB)
-    replica = Mock()
+    replica = fake_replica()
     replica.handover.watch_disk.return_value = None
     housekeeping = Housekeeping(replica, host, host.limit)
     housekeeping.make_room()

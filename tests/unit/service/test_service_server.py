@@ -128,6 +128,8 @@ async def test_reflection_lists_the_services_and_describes_them(wire: Wire) -> N
     ]
     listed, described = [answer async for answer in stub.ServerReflectionInfo(iter(requests))]
     assert {service.name for service in listed.list_services_response.service} == {
+        "kvraft.v1.AccessService",
+        "kvraft.v1.BacklogService",
         "kvraft.v1.KVService",
         "kvraft.v1.LeaseService",
         "kvraft.v1.LockService",

@@ -106,7 +106,7 @@ async def test_every_unary_method_is_compared(http):
     others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
               "GuardPrefix", "Limits", "Begin", "ConfirmMove",
               "AddMembers", "RemoveMember",
-              "ReplaceMember", "Login"}  # fmt: skip
+              "ReplaceMember", "Login", "History", "ListRuns", "ListDeadLetters"}  # fmt: skip
     assert named <= unary
     assert {name.rpartition("/")[2] for name in unary - named} <= others, unary - named
 

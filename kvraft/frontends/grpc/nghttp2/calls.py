@@ -5,7 +5,7 @@ import logging
 from collections import deque
 from typing import Any, Final, NamedTuple, Self
 
-from kvraft.api.context import FENCE_KEY, RequestContext
+from kvraft.api.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.errors import CallError, StatusCode
 from kvraft.api.long_responses import EncodedResponse
 from kvraft.api.services import Method, Services
@@ -30,7 +30,6 @@ from kvraft.frontends.grpc.status import (
     unexpected,
 )
 from kvraft.frontends.metadata import CLUSTER_KEY, TOKEN_KEYS, Metadata, context_of
-from kvraft.replica.credentials import Credential
 
 logger = logging.getLogger("kvraft")
 
