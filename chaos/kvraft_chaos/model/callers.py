@@ -48,7 +48,7 @@ class Callers(Etcd):
             _permit(not isinstance(command, ONLY_OF_NODES))
             _permit(all(caller.may(need) for part in parts for need in grants_for(part)))
             for part in parts:
-                claims += [] if caller.is_admin else self._use_property(caller, part)
+                claims += self._use_property(caller, part)
         for part in parts:
             if isinstance(part, c.SessionRequestId | c.SessionClose):
                 claims += self._use_session(part.session_id)
@@ -63,12 +63,12 @@ class Callers(Etcd):
             case c.Acquire() | c.Confirm():
                 claims += self._use_place(caller, self.place_of(part.key), ends_lease=False)
             case c.Release():
-                _permit(any(grant.verb == Verb.LOCK for grant in caller.grants))
+                _permit(any(grant.verb in (Verb.LOCK, Verb.ADMIN) for grant in caller.grants))
                 claims += self._use_place(caller, self.released(part), ends_lease=part.end_lease)
         return claims
 
     def _use_lease(self, caller: Principal, lease_id: int | None, *, attaches: bool) -> list[Claim]:
-        if lease_id is None or (lease := self.leases.get(lease_id)) is None:
+        if caller.is_admin or lease_id is None or (lease := self.leases.get(lease_id)) is None:
             return []
         is_private = not (lease.implicit or lease.is_etcd)
         _permit(not is_private or lease.owner in (0, caller.user_id))
@@ -83,7 +83,10 @@ class Callers(Etcd):
     ) -> list[Claim]:
         if place is None:
             return []
-        _permit(place.user is None or place.user.user_id == caller.user_id)
+        is_own = place.user is not None and place.user.user_id == caller.user_id
+        if caller.is_admin and not is_own:
+            return []
+        _permit(is_own or place.user is None)
         _permit(caller.may_each(Verb.LOCK, place.names))
         lease_id = place.lease_id if ends_lease or place.own_lease else None
         claims = self._use_lease(caller, lease_id, attaches=not ends_lease)
