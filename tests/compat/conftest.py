@@ -58,16 +58,17 @@ def start_cluster(new_cluster):
         yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
 
 
-@pytest.fixture(params=["open-and-steady", "closed-and-leader-killed"])
+@pytest.fixture(params=["closed", "leader-killed"])
 def store(request, start_cluster, access):
-    """A kvraft cluster. In the second case, the test's fixture `access` closes the cluster, and the
-    leader is killed every 10 seconds.
+    """A kvraft cluster. In the first case, the test's fixture `access` closes the cluster. In the
+    second case, the leader is killed every 10 seconds.
     """
-    if request.param == "open-and-steady":
-        yield start_cluster("kvraft")
+    if request.param == "closed":
+        cluster = start_cluster("kvraft", tls=access.tls)
+        access.close(cluster, request.getfixturevalue("etcdctl"))
+        yield cluster
         return
-    cluster = start_cluster("kvraft", tls=access.tls)
-    access.close(cluster, request.getfixturevalue("etcdctl"))
+    cluster = start_cluster("kvraft")
     with clusters.leaders_killed(cluster, every_s=10) as kills:
         yield cluster
     print(f"leaders killed: {len(kills)}")
