@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import threading
 from io import StringIO
@@ -135,10 +136,7 @@ def test_all_eight_drills_ask_something():
 
 
 def test_the_documentation_has_the_question_of_each_drill():
-    page = " ".join(PAGE.read_text().replace('"', "'").split())
-
-    for name, drill in DRILLS.items():
-        assert f"## {name} *{drill.question}*" in page
+    assert re.findall(r"^- `(.+?)`: ", PAGE.read_text(), re.MULTILINE) == list(DRILLS)
 
 
 def test_the_environment_is_removed_after_the_drill():

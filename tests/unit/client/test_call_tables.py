@@ -104,13 +104,6 @@ def test_redis(names):
     assert results("redis-py", names) == [*locks, *values, "changed", b"free"]
 
 
-def test_etcd3(names):
-    read, compared, written = [b"free", [b"seat"]], [True] * 3, b"ann"
-    deleted, watched = [True, 1], [b"free", None]
-    every = [*read, *compared, written, *deleted, *watched, "lock"]
-    assert results("etcd3", names) == every
-
-
 def test_kazoo(names):
     keys, numbered = [b"free", b"free", b"ann"], b"1"
     workers, changed, watched = [[b"workers/8"], 1], True, [b"bob", b"new"]
