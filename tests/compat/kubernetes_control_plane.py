@@ -11,6 +11,7 @@ from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
 
 import trustme
+from compat import manual
 from compat.clusters import LIMIT_S, addresses
 from compat.tools import environment
 from waiting import until
@@ -46,8 +47,7 @@ class ControlPlane:
         self.close()
         host, port = self._address.split(":")
         self._start(
-            "kube-apiserver",
-            "--etcd-servers=" + ",".join(f"http://{each}" for each in self._endpoints),
+            *manual.example("docs/etcd.md", "sh", self._endpoints).split(),
             *(f"--bind-address={host}", f"--advertise-address={host}", f"--secure-port={port}"),
             *("--tls-cert-file=server.pem", "--tls-private-key-file=server.key"),
             *(f"--service-account-{each}-file=server.key" for each in ("key", "signing-key")),

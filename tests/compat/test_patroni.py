@@ -14,7 +14,8 @@ from pathlib import Path
 
 import postgres_programs
 import pytest
-from compat import tools
+import yaml
+from compat import manual, tools
 from compat.clusters import LIMIT_S, addresses, in_background
 from waiting import until
 
@@ -34,7 +35,7 @@ class Member:
         settings = {
             "scope": "shop",
             "name": name,
-            "etcd3": {"hosts": endpoints},
+            **yaml.safe_load(manual.example("docs/etcd.md", "yaml", endpoints)),
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {
