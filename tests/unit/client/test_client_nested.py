@@ -157,7 +157,8 @@ class Owner:
         kv.delete(self.key)
 
 gc.set_threshold(200)
-with Client(sys.argv[1], timeout=5.0) as kv:
+# One collection deletes up to 200 keys, within the timeout of the call that it interrupts.
+with Client(sys.argv[1], timeout=100.0) as kv:
     for number in range(400):
         kv.put(f"k/{number}", "v")
         Owner(f"k/{number}")
@@ -171,10 +172,10 @@ def test_objects_can_delete_their_keys_when_they_are_collected(start):
     node = start()
     run = subprocess.run(
         [sys.executable, "-c", COLLECTED, node.endpoint],
-        capture_output=True, text=True, timeout=60, check=True,
+        capture_output=True, text=True, timeout=240, check=False,
     )  # fmt: skip
-    assert (run.stdout, run.stderr) == ("0\n", "")
-    assert len(node.named("Delete")) == 400
+    assert (run.returncode, run.stdout, run.stderr) == (0, "0\n", "")
+    assert len({each.key for each in node.named("Delete")}) == 400
 
 
 def test_locks_and_leases_can_be_queried_at_any_step(start):

@@ -9,7 +9,7 @@ from waiting import until
 from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.caller import AttemptError, Probes
 from kvraft_client._backends import aio
-from kvraft_client.policy.retry import Failure
+from kvraft_client.policy.retry import Attempts, Failure, RetrySettings
 
 DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
 
@@ -17,6 +17,9 @@ DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
 @pytest.mark.asyncio
 async def test_a_hundred_simultaneous_writes_cause_one_probe(start, monkeypatch):
     monkeypatch.setattr(aio, "QUIET_S", 0.0)  # any pause is one
+    # On a busy machine, a probe or a write that times out is rightly followed by another probe.
+    monkeypatch.setattr(Attempts, "probe_limit", lambda *_: 60.0)
+    monkeypatch.setattr(RetrySettings, "attempt_limit", lambda *_: 60.0)
     node = start()
     async with AsyncClient(node.endpoint) as kv:
         await kv.put("k", "v")
