@@ -18,14 +18,14 @@ down: ## stop the local cluster; its data stays in .kvraft/
 	@scripts/bootstrap.sh server,cli
 	@$(BIN)/kvraft cluster stop
 
-test: ## run the linters, the test suite, the simulator and the chaos smoke tests (about 8 minutes)
+test: ## run the linters, the test suite, the simulator and the chaos smoke tests (about 9 minutes)
 	@scripts/bootstrap.sh dev
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
 	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" $(IGNORED) tests
 
-slow: ## run the expensive tests of tools, examples and performance, which `make test` leaves out
+slow: ## run the expensive tests of tools, examples, upgrades and performance, which `make test` leaves out
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q -n 2 --dist worksteal -m slow $(IGNORED) tests
 	@$(BIN)/pytest -q -m slow chaos

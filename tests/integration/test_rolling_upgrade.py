@@ -59,6 +59,7 @@ def in_use(machine: Machine) -> int | None:
 
 
 @pytest.mark.parametrize("turn", [0, 1, 2], ids=["leader first", "leader second", "leader last"])
+@pytest.mark.slow
 def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, turn):
     traffic = Traffic(",".join(machine.endpoint for machine in machines.values()))
     leader = leader_of(machines)
@@ -84,6 +85,7 @@ def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, t
         traffic.judge(kv)
 
 
+@pytest.mark.slow
 def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
     """The leader renews versions in the member table, and must not bring the old disk back."""
     with machines["n1"].client() as kv:
@@ -209,6 +211,7 @@ def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, release, version)
 
 
 @pytest.mark.parametrize("old", ["n3", "n1 n2"], ids=["an old node", "a new node"])
+@pytest.mark.slow
 def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
     machines = mixed("0.3", old)
     member, removed = machines.of("n1 n3")

@@ -22,6 +22,7 @@ def test_three_nodes_keep_every_promise(played, first):
 
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_five_nodes_keep_every_promise(played, seed):
     run = played(seed, size=5)
     assert run.size == 5
@@ -32,6 +33,7 @@ def test_five_nodes_keep_every_promise(played, seed):
 @pytest.mark.parametrize(
     "release", ["0.1", *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3"))]
 )
+@pytest.mark.slow
 def test_replacing_the_nodes_of_a_release_keeps_every_promise(tmp_path, release):
     """Its nodes run the core that it had."""
     environment_of(tmp_path, release)

@@ -16,6 +16,7 @@ def test_writes_outlast_faults():
 
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize("release", [None, pytest.param("0.3", marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_writes_are_refused_until_a_rolling_upgrade_ends(tmp_path, release):
     if release:
         environment_of(tmp_path, release)

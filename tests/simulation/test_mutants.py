@@ -58,6 +58,7 @@ def changed(product):
 
 
 @pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if not each.off])
+@pytest.mark.slow
 def test_a_patch_changes_the_code_and_is_undone(product, name):
     with MUTANTS[name].apply():
         assert changed(product)
@@ -95,6 +96,7 @@ def test_a_verdict_names_what_detected_the_mutant():
     )
 
 
+@pytest.mark.slow
 def test_a_harmless_change_is_not_caught(monkeypatch):
     schedule = "power_loss_keeps_acknowledged_entries"
     harmless = registry.Mutant("harmless", "Nothing.", schedule=schedule, finding="lost")

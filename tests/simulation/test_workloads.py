@@ -46,6 +46,7 @@ def seen(monkeypatch):
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.slow
 def test_each_workload_is_valid_under_faults(workload, seen):
     run = run_seed(SEED, workload=workload, plan=PLAN)
     (clients,) = seen
@@ -58,6 +59,7 @@ def test_each_workload_is_valid_under_faults(workload, seen):
     assert run.operations > OPERATIONS_MIN
 
 
+@pytest.mark.slow
 def test_a_checker_without_a_verdict_is_counted(monkeypatch):
     def gives_up(key, history, **_limits):
         return KeyReport(key, Verdict.UNKNOWN, len(history), 0)
