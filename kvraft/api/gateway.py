@@ -6,6 +6,7 @@ delivers each result exactly once, through a callback, which avoids one asyncio 
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import ceil, inf
 from typing import TypeVar
@@ -28,6 +29,8 @@ from kvraft.v1 import kv_pb2
 T = TypeVar("T")
 GetState = Callable[[], StateMachine]
 """A function that returns the state machine for an immediate read, or raises the read's error."""
+CATCH_UP_S = 0.25
+"""Time for which a node waits to apply the latest writes before it reports its own state."""
 
 
 class Gateway:
@@ -113,6 +116,17 @@ class Gateway:
         self.read(context, options, ready)
         return await future
 
+    async def catch_up(self, context: RequestContext) -> None:
+        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
+
+        A follower learns of a commit some milliseconds after the client that wrote.
+        """
+        if self._node.quorum_reachable():
+            left = min(CATCH_UP_S, context.remaining(self.now()) or inf)
+            brief = context._replace(received_at=self.now(), timeout=left)
+            with suppress(CallError):
+                await self.view(brief, lambda _: None)
+
     async def watch(
         self,
         context: RequestContext,
@@ -167,6 +181,11 @@ class Gateway:
     def revision(self) -> int:
         """The newest revision that this node has applied."""
         return self._node.machine.revision
+
+    @property
+    def answered_revision(self) -> int:
+        """The newest revision that this node has applied, or has reported for an etcd write."""
+        return max(self._node.machine.revision, self._node.retries.revision)
 
     @property
     def oldest_etcd_watch(self) -> int:

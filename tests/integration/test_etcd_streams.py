@@ -47,6 +47,33 @@ async def watch(channel, metadata=(), **fields):
     return call
 
 
+async def test_the_watches_of_a_follower_reflect_the_writes_that_it_has_answered(machines):
+    _, (follower, _) = leader_and_followers(machines)
+    async with grpc.aio.insecure_channel(follower.endpoint) as channel:
+        keys, stream = kv_pb2_grpc.KVStub(channel), await watch(channel, key=b"idle")
+
+        async def put(key):
+            return (await keys.Put(kv_pb2.PutRequest(key=key))).header.revision
+
+        async def ask(**request):
+            await stream.write(watch_pb2.WatchRequest(**request))
+            return await stream.read()
+
+        for number in range(20):
+            key = b"%d" % number
+            before = await put(key)
+            assert (await ask(create_request={"key": key})).header.revision == before
+            after = await put(key)
+            assert [each.kv.mod_revision for each in (await stream.read()).events] == [after]
+
+            unwatched = await put(b"unwatched")
+            assert (await ask(progress_request={})).header.revision == unwatched
+
+            await keys.Compact(kv_pb2.CompactionRequest(revision=unwatched))
+            assert (await ask(create_request={"key": key, "start_revision": after})).created
+            assert (await stream.read()).compact_revision == unwatched
+
+
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machines, fault):
     leader, (survivor, _) = leader_and_followers(machines)

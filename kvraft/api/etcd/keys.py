@@ -32,7 +32,7 @@ from kvraft.api.etcd.transactions import (
     put_command,
 )
 from kvraft.api.gateway import GetState
-from kvraft.api.long_responses import LongResponse
+from kvraft.api.long_responses import EncodedResponse, LongResponse
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.etcd_reads import steps
@@ -55,6 +55,16 @@ def _options_of(*ranges: kv_pb2.RangeRequest) -> ReadOptions:
     if not ranges or not all(each.serializable for each in ranges):
         return LINEARIZABLE
     return ReadOptions(serializable=True, min_revision=max(each.revision for each in ranges))
+
+
+def _after(result: EtcdResult) -> ReadOptions:
+    """Return the options of a read that sees a write, which a follower may have yet to apply."""
+    return ReadOptions(serializable=True, min_revision=result.revision)
+
+
+def _built(response: kv_pb2.CompactionResponse) -> Building:
+    yield from ()
+    return EncodedResponse([response.SerializeToString()])
 
 
 class KeyValueService:
@@ -139,7 +149,12 @@ class KeyValueService:
 
     def compact(self, request: kv_pb2.CompactionRequest) -> CommandCall[kv_pb2.CompactionResponse]:
         """Refuse reads below a revision from now on. `physical` has nothing to wait for."""
-        return CommandCall(Compact(request.revision), self._write_header)
+        return CommandCall(Compact(request.revision), self._write_compacted)
+
+    def _write_compacted(self, response: Any, answer: Answer | Denied) -> LongResponse:
+        """Answer once this node has applied the compaction, which no revision would show."""
+        self._write_header(response, answer)
+        return ResponseAfterWrite(lambda _: _built(response), self._max_bytes, LINEARIZABLE)
 
     def _write_header(self, response: Any, answer: Answer | Denied) -> None:
         self._fill(response.header, result_of(answer, EtcdResult).revision)
@@ -162,7 +177,7 @@ class KeyValueService:
             return None
         (step,) = steps(command, result)
         complete = partial(build, step=step, response=response)
-        return ResponseAfterWrite(complete, self._max_bytes, result.revision)
+        return ResponseAfterWrite(complete, self._max_bytes, _after(result))
 
     # -- Transactions
 
@@ -200,7 +215,7 @@ class KeyValueService:
             fill_txn(response, request, iter(ran))
             return None
         complete = partial(build_txn, request=request, steps=iter(ran), response=response)
-        return ResponseAfterWrite(complete, self._max_bytes, result.revision)
+        return ResponseAfterWrite(complete, self._max_bytes, _after(result))
 
     Range = Answering(range, kv_pb2.RangeResponse)  # noqa: A003 - the method above
     Put = Answering(put, kv_pb2.PutResponse)

@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import zlib
-from contextlib import suppress
 from functools import partial
 from struct import Struct
 from typing import Any, Final, NoReturn
@@ -28,8 +27,6 @@ from kvraft.v1 import cluster_pb2, kv_pb2
 
 ETCD_VERSION: Final = "3.6.0"
 """The version of etcd that kvraft reports. Clients parse it as three numbers to choose features."""
-CATCH_UP_S: Final = 0.25
-"""Time for which a node waits to apply the latest writes before it reports its own state."""
 HASH_STEP_BYTES: Final = 1 << 20
 LOCAL: Final = ReadOptions(serializable=True)
 _NUMBERS: Final = Struct(">IIqqqq")
@@ -56,17 +53,6 @@ class MaintenanceService:
         self._headers.fill(response.header, self._gateway.revision)
         return response
 
-    async def _catch_up(self, context: RequestContext) -> None:
-        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
-
-        An idle follower learns of a commit only with the next heartbeat. Without this step, the
-        nodes would report different revisions and hashes directly after a write.
-        """
-        if self._node.quorum_reachable():
-            with suppress(CallError, TimeoutError):
-                async with asyncio.timeout(CATCH_UP_S):
-                    await self._gateway.view(context, lambda _: None)
-
     def _alarms(self, status: NodeStatus) -> list[maintenance_pb2.AlarmMember]:
         """Return the active alarms. An alarm names the leader, which rejects the writes."""
         member = self._headers.member_id(self._node.leader or self._node.name)
@@ -75,7 +61,7 @@ class MaintenanceService:
 
     async def Status(self, _request: object, context: RequestContext) -> Any:
         """Return this node's status. Works without a quorum."""
-        await self._catch_up(context)
+        await self._gateway.catch_up(context)
         status, leader = self._node.status(), self._headers.member_id(self._node.leader)
         seen, size = status.consensus, max(status.state_bytes, 1)  # etcdctl divides by the size
         errors = [f"memberID:{each.memberID} alarm:NOSPACE" for each in self._alarms(status)]
@@ -122,7 +108,7 @@ class MaintenanceService:
 
     async def HashKV(self, request: maintenance_pb2.HashKVRequest, context: RequestContext) -> Any:
         """Hash the keys as of a revision. Unlike etcd's hash, this one covers no older versions."""
-        await self._catch_up(context)
+        await self._gateway.catch_up(context)
         revision = request.revision if request.revision > 0 else self._gateway.revision
         floor = await self._gateway.view(context, partial(_floor_below, revision), LOCAL)
         checksum = await self._checksum(context, RangeRead(b"\0", b"\0", Moment(revision)))

@@ -97,11 +97,11 @@ class ResponseAfterWrite(SlicedResponse):
     """The response to an applied write, which is completed from the history."""
 
     def __init__(
-        self, build: Callable[[Workspace], Building], max_bytes: int, revision: int
+        self, build: Callable[[Workspace], Building], max_bytes: int, options: ReadOptions
     ) -> None:
-        """`revision` is the store's revision after the write, which a follower may still lack."""
+        """`options` are those of the read that waits until this node has applied the write."""
         super().__init__(build, max_bytes)
-        self.options = ReadOptions(serializable=True, min_revision=revision)
+        self.options = options
 
     def _on_history_lost(self, error: HistoryLostError) -> None:
         raise error

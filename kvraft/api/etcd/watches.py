@@ -34,6 +34,8 @@ HEADER_BYTES: Final = 100
 class _Watch(NamedTuple):
     watcher: Watcher
     creation: Creation
+    least_progress: int
+    """The lowest revision that a progress report may name. A client resumes after that revision."""
 
 
 class WatchStream:
@@ -125,7 +127,7 @@ class WatchStream:
             await self._refuse("mvcc: duplicate watch ID provided on the WatchStream")
             return
         # Like etcd, start without a read barrier: clients write without awaiting the confirmation.
-        revision, watch_id = self._gateway.revision, creation.watch_id or self._choose_id()
+        revision, watch_id = self._gateway.answered_revision, creation.watch_id or self._choose_id()
         start = creation.start or revision + 1
         if start < self._gateway.oldest_etcd_watch:
             # clientv3 would lose the compacted revision if one response said both things.
@@ -145,7 +147,7 @@ class WatchStream:
                 raise
             await self._refuse(f"kvraft: {error.message}")
             return
-        self._watches[watch_id] = _Watch(watcher, creation)
+        self._watches[watch_id] = _Watch(watcher, creation, creation.start or revision)
         watcher.take()  # the hub's initial message, which `created` replaces
         self._ready[watch_id] = None
         await self._respond(watch_id, revision, created=True)
@@ -170,6 +172,9 @@ class WatchStream:
         await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
 
     async def _request_progress(self) -> None:
+        """Owe a report, which includes the writes that this node has answered if that is quick."""
+        if self._gateway.revision < self._gateway.answered_revision:
+            await self._gateway.catch_up(self._context)
         self._owes_progress = True
 
     # -- Progress reports
@@ -181,7 +186,7 @@ class WatchStream:
         revision or beyond it. While a watch reads past events, the report is postponed.
         """
         revision, watches = self._gateway.revision, list(self._watches.items())
-        if not watches or any(watch.creation.start > revision for _, watch in watches):
+        if not watches or any(watch.least_progress > revision for _, watch in watches):
             self._owes_progress = False  # etcd does not answer either
             return
         if any(watch.watcher.is_behind for _, watch in watches):
@@ -205,7 +210,7 @@ class WatchStream:
         """Send a watch's next message, if it has one."""
         if (watch := self._watches.get(watch_id)) is None:
             return
-        watcher, creation = watch
+        watcher, creation, least_progress = watch
         message = await self._turns.take(watcher)
         if message is not None or watcher.is_behind:
             self._ready[watch_id] = None
@@ -218,7 +223,7 @@ class WatchStream:
             await self._report_compacted(watch_id)
         elif message.changes:
             await self._send_events(watch_id, watch, message)
-        elif creation.progress_notify and creation.start <= self._gateway.revision:
+        elif creation.progress_notify and least_progress <= self._gateway.revision:
             await self._respond(watch_id, message.revision)
 
     async def _send_events(self, watch_id: int, watch: _Watch, message: Message) -> None:

@@ -107,6 +107,17 @@ async def test_a_range_becomes_the_cheapest_kind_of_watch(key, end, expected):
     assert (spec.kind, spec.start, spec.end) == expected
 
 
+async def test_a_watch_starts_after_the_writes_that_its_node_has_answered(etcd):
+    etcd.node.retries.revision = 2  # a follower answers a write before it applies the entry
+    stream = Stream(etcd)
+    assert (await stream.create(**ALL, progress_notify=True)).header.revision == 2
+    await stream.ask_progress()
+    await stream.require_silence()  # after a report of revision 1, a client would resume too early
+    await put(etcd, b"answered")
+    await put(etcd, b"later")
+    assert keys_of(await stream.settle()) == [b"later"]
+
+
 async def test_a_refused_watch_leaves_the_stream_open(etcd):
     limit_hub(etcd, watches=1)
     stream = Stream(etcd)
