@@ -4,6 +4,8 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.buffers import Unanswered
@@ -27,8 +29,13 @@ EVENTS_PER_ITERATION: Final = 1_000
 """A stream yields to the event loop after encoding this many events of one revision (3 ms)."""
 COMPACTED_IDS: Final = 64
 """Number of compacted watches whose cancellation a stream still confirms, as etcd does."""
+SEPARATE_RESPONSES: Final = 100
+"""As in etcd, each new revision has its own response, because some programs read only a response's
+first event. Revisions are combined if one delivery to equal watches would take more responses.
+"""
 HEADER_BYTES: Final = 100
 """Upper bound on the size of a response without its events."""
+_REVISION: Final = attrgetter("revision")
 
 
 class _Watch(NamedTuple):
@@ -193,7 +200,7 @@ class WatchStream:
             return
         for watch_id, watch in watches:
             while (message := watch.watcher.take_through(revision)) is not None:
-                await self._send_events(watch_id, watch, message)
+                await self._send_events(watch_id, watch, message, are_new=True)
             if watch.watcher.is_behind or watch.watcher.ended is not None:
                 self._on_news(watch_id)
                 return
@@ -211,6 +218,7 @@ class WatchStream:
         if (watch := self._watches.get(watch_id)) is None:
             return
         watcher, creation, least_progress = watch
+        was_behind = watcher.is_behind
         message = await self._turns.take(watcher)
         if message is not None or watcher.is_behind:
             self._ready[watch_id] = None
@@ -222,15 +230,29 @@ class WatchStream:
             del self._watches[watch_id]
             await self._report_compacted(watch_id)
         elif message.changes:
-            await self._send_events(watch_id, watch, message)
+            await self._send_events(watch_id, watch, message, are_new=not was_behind)
         elif creation.progress_notify and least_progress <= self._gateway.revision:
             await self._respond(watch_id, message.revision)
 
-    async def _send_events(self, watch_id: int, watch: _Watch, message: Message) -> None:
+    async def _send_events(
+        self, watch_id: int, watch: _Watch, message: Message, *, are_new: bool
+    ) -> None:
+        """Send a message's events. `are_new` is False for events from the history."""
+        revisions = len(set(map(_REVISION, message.changes)))
+        if are_new and revisions * len(watch.watcher.topic.readers) <= SEPARATE_RESPONSES:
+            groups = [(at, deque(group)) for at, group in groupby(message.changes, _REVISION)]
+        else:
+            groups = [(message.revision, deque(message.changes))]
+        message.changes.clear()  # each event is freed as soon as it has been sent
+        for revision, changes in groups:
+            if watch_id in self._watches:  # a revision that is too large cancels the watch
+                await self._send_revisions(watch_id, watch, revision, changes)
+
+    async def _send_revisions(
+        self, watch_id: int, watch: _Watch, revision: int, changes: deque[Change]
+    ) -> None:
         """Send whole revisions in one response, or in fragments if the watch allows that."""
         limits, previous = self._calls.limits, watch.creation.spec.previous
-        changes = deque(message.changes)
-        message.changes.clear()  # each event is freed as soon as it has been sent
         largest = limits.largest_etcd_response()
         room = limits.reply_bytes if watch.creation.fragment else largest
         events = await _encode(changes, room - HEADER_BYTES, previous=previous)
@@ -242,10 +264,10 @@ class WatchStream:
             # A revision of any size must fit into the budget, or its watch would never get past it.
             held = sum(change.size(previous=previous) for change in changes)
             self._held_bytes = min(held, largest)
-            await self._respond(watch_id, message.revision, events, fragment=True)
+            await self._respond(watch_id, revision, events, fragment=True)
             events = await _encode(changes, room - HEADER_BYTES, previous=previous)
         self._held_bytes = 0
-        await self._respond(watch_id, message.revision, events)
+        await self._respond(watch_id, revision, events)
 
     async def _report_compacted(self, watch_id: int) -> None:
         self._compacted.append(watch_id)

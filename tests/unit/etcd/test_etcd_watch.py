@@ -118,6 +118,25 @@ async def test_a_watch_starts_after_the_writes_that_its_node_has_answered(etcd):
     assert keys_of(await stream.settle()) == [b"later"]
 
 
+@pytest.mark.parametrize(("watches", "expected"), [(1, [[2, 2], [3]]), (60, [[2, 2, 3]])])
+async def test_new_revisions_arrive_one_by_one_unless_many_watches_get_them(
+    etcd, watches, expected
+):
+    def revisions(responses, watch_id):
+        chosen = [each for each in responses if each.watch_id == watch_id]
+        assert all(each.header.revision == each.events[-1].kv.mod_revision for each in chosen)
+        return [[event.kv.mod_revision for event in each.events] for each in chosen]
+
+    stream = Stream(etcd)
+    for _ in range(watches):
+        await stream.create(**ALL)
+    await stream.settle()
+    await asyncio.gather(put(etcd, b"a", b"b"), put(etcd, b"c"))
+    assert revisions(await stream.settle(), 0) == expected
+    await stream.create(**ALL, start_revision=1)
+    assert revisions(await stream.settle(), watches) == [[2, 2, 3]]
+
+
 async def test_a_refused_watch_leaves_the_stream_open(etcd):
     limit_hub(etcd, watches=1)
     stream = Stream(etcd)
