@@ -5,7 +5,7 @@ Every call of an import may be repeated, so the client retries all calls at all 
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 import grpc
 from google.protobuf.message import Message
@@ -142,12 +142,13 @@ class Connection:
             return response
 
         response = self._retried(send)
-        if self.cluster_id not in (None, response.header.cluster_id):
+        cluster_id = cast("Any", response).header.cluster_id  # every response has a header
+        if self.cluster_id not in (None, cluster_id):
             raise ImportFailed(
                 f"the endpoints of {self._access.name} belong to different clusters: give only "
                 "the endpoints of one cluster"
             )
-        self.cluster_id = response.header.cluster_id
+        self.cluster_id = cluster_id
         return response
 
     def _retried(self, send: Callable[[grpc.Channel, float, _Metadata], _Result]) -> _Result:
