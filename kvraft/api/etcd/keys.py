@@ -109,7 +109,7 @@ class KeyValueService:
     ) -> None:
         """Send a range of any size at one revision. The last message has the header and count."""
         check_range(request)
-        if not is_in_key_order(request):
+        if request.sort_order != request.NONE and not is_in_key_order(request):
             raise EtcdError(_SORTED_STREAM)
         if has_filters(request):
             raise EtcdError(_FILTERED_STREAM)

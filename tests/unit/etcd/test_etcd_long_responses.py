@@ -173,6 +173,13 @@ async def test_a_stream_has_no_size_limit_and_ends_with_the_header(etcd, kv):
         assert code == "UNIMPLEMENTED"
 
 
+async def test_a_stream_accepts_a_sort_target_without_an_order(kv):
+    for key, value in (b"a", b"2"), (b"b", b"1"):
+        await kv.Put(PutRequest(key=key, value=value))
+    (only,) = [each async for each in kv.RangeStream(RangeRequest(**ALL, sort_target="VALUE"))]
+    assert keys_of(only.range_response) == [b"b", b"a"]
+
+
 # -- The size limit
 
 
