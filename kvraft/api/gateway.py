@@ -9,6 +9,7 @@ its keys, and a read states its need (`kvraft.api.needs`).
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import ceil, inf
 from typing import Final, Protocol, TypeVar
@@ -33,6 +34,8 @@ from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
+CATCH_UP_S = 0.25
+"""Time for which a node waits to apply the latest writes before it reports its own state."""
 _OFF: Final = Mode.OFF
 
 
@@ -146,6 +149,17 @@ class Gateway:
         self.read(context, options, ready, 1, need)
         return await future
 
+    async def catch_up(self, context: RequestContext) -> None:
+        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
+
+        A follower learns of a commit some milliseconds after the client that wrote.
+        """
+        if self._node.quorum_reachable():
+            left = min(CATCH_UP_S, context.remaining(self.now()) or inf)
+            brief = context._replace(received_at=self.now(), timeout=left)
+            with suppress(CallError):
+                await self.view(brief, lambda _: None)
+
     async def watch(
         self,
         context: RequestContext,
@@ -211,6 +225,11 @@ class Gateway:
     def revision(self) -> int:
         """The newest revision that this node has applied."""
         return self._node.machine.revision
+
+    @property
+    def answered_revision(self) -> int:
+        """The newest revision that this node has applied, or has reported for an etcd write."""
+        return max(self._node.machine.revision, self._node.retries.revision)
 
     @property
     def oldest_etcd_watch(self) -> int:

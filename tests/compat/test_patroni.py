@@ -14,7 +14,8 @@ from pathlib import Path
 
 import postgres_programs
 import pytest
-from compat import tools
+import yaml
+from compat import manual, tools
 from compat.clusters import LIMIT_S, Access, addresses, in_background
 from waiting import until
 
@@ -32,10 +33,11 @@ class Member:
         self._address, api = addresses(2)
         self._password = folder.joinpath("password").read_text()
         users = {"superuser": "admin", "replication": "replicator"}
+        shown = yaml.safe_load(manual.example("docs/etcd.md", "yaml", store.endpoints))
         settings = {
             "scope": "shop",
             "name": name,
-            "etcd3": {"hosts": store.endpoints, **(LOGIN if store.is_closed else {})},
+            "etcd3": {**shown["etcd3"], **(LOGIN if store.is_closed else {})},
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {

@@ -107,6 +107,36 @@ async def test_a_range_becomes_the_cheapest_kind_of_watch(key, end, expected):
     assert (spec.kind, spec.start, spec.end) == expected
 
 
+async def test_a_watch_starts_after_the_writes_that_its_node_has_answered(etcd):
+    etcd.node.retries.revision = 2  # a follower answers a write before it applies the entry
+    stream = Stream(etcd)
+    assert (await stream.create(**ALL, progress_notify=True)).header.revision == 2
+    await stream.ask_progress()
+    await stream.require_silence()  # after a report of revision 1, a client would resume too early
+    await put(etcd, b"answered")
+    await put(etcd, b"later")
+    assert keys_of(await stream.settle()) == [b"later"]
+
+
+@pytest.mark.parametrize(("watches", "expected"), [(1, [[2, 2], [3]]), (60, [[2, 2, 3]])])
+async def test_new_revisions_arrive_one_by_one_unless_many_watches_get_them(
+    etcd, watches, expected
+):
+    def revisions(responses, watch_id):
+        chosen = [each for each in responses if each.watch_id == watch_id]
+        assert all(each.header.revision == each.events[-1].kv.mod_revision for each in chosen)
+        return [[event.kv.mod_revision for event in each.events] for each in chosen]
+
+    stream = Stream(etcd)
+    for _ in range(watches):
+        await stream.create(**ALL)
+    await stream.settle()
+    await asyncio.gather(put(etcd, b"a", b"b"), put(etcd, b"c"))
+    assert revisions(await stream.settle(), 0) == expected
+    await stream.create(**ALL, start_revision=1)
+    assert revisions(await stream.settle(), watches) == [[2, 2, 3]]
+
+
 async def test_a_refused_watch_leaves_the_stream_open(etcd):
     limit_hub(etcd, watches=1)
     stream = Stream(etcd)
