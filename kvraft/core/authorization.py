@@ -4,7 +4,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 
 | command | needs |
 |---|---|
-| put, delete | WRITE; also READ for previous values, and for `Put.keep_lease` |
+| put, delete | WRITE; also READ for previous values, `keep_lease` and `ignore_value` |
 | compare-and-set, update | WRITE and READ, because the outcome depends on the value |
 | conditions, comparisons, reads | READ on each key or whole range; LOCK to test a fencing token |
 | fencing tokens, `Acquire` | LOCK on each name |
@@ -344,6 +344,11 @@ def _etcd_txn(check: Authorizer, txn: EtcdTxn) -> None:
         RULES.get(operation.__class__, _never)(check, operation)
 
 
+def _etcd_put(check: Authorizer, put: EtcdPut) -> None:
+    """Invariants test the value that `ignore_value` keeps, so the outcome depends on that value."""
+    check.write(put.key, put.lease_id, reads=put.prev_kv or put.ignore_value)
+
+
 def _etcd_delete(check: Authorizer, delete: EtcdDelete) -> None:
     check.write_range(*bounds(delete.key, delete.range_end), reads=delete.prev_kv)
 
@@ -375,7 +380,7 @@ RULES: Final[dict[type, Rule]] = {
     Get: lambda check, it: check.key(READ, it.key),
     GetRange: lambda check, it: check.range(READ, it.start, it.end),
     Txn: _txn,
-    EtcdPut: lambda check, it: check.write(it.key, it.lease_id, reads=it.prev_kv),
+    EtcdPut: _etcd_put,
     EtcdDelete: _etcd_delete,
     EtcdRange: lambda check, it: check.range(READ, *bounds(it.key, it.range_end)),
     EtcdTxn: _etcd_txn,

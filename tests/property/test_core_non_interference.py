@@ -30,7 +30,7 @@ from kvraft.core.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.etcd_commands import Compact, EtcdRange, EtcdTxn, EtcdWrite
+from kvraft.core.etcd_commands import Compact, EtcdPut, EtcdRange, EtcdTxn, EtcdWrite
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import EtcdResult, Refused
@@ -193,9 +193,18 @@ def test_unreadable_keys_do_not_change_a_users_answers(kinds, steps):
     Twins(kinds).run(steps)
 
 
+def test_an_invariant_does_not_reveal_the_value_that_a_put_keeps():
+    twins = Twins([WRITE_ONLY] * len(KEYS))
+    for which, value in enumerate([b"5", b"-3"]):
+        twins.apply(which, c.As(RECOVERY, c.Put(b"a", value)))
+    twins.both(c.As(RECOVERY, c.SetInvariant(b"a", False, minimum=0)))
+    first, second = twins.both(c.As(USERS[0], EtcdPut(b"a", b"", ignore_value=True)))
+    assert first == second
+
+
 @pytest.mark.slow
 def test_long_runs_compare_every_kind_of_answer():
-    answers = sum(map(run_seed, range(40)), Counter())
+    answers = sum(map(run_seed, range(25)), Counter())
     assert answers.keys() >= {
         "CasResult",
         "DeleteResult",

@@ -49,7 +49,7 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
         case c.CompareAndSet() | c.Update():
             return _writing(part.key, b"", reads=True)
         case etcd.EtcdPut():
-            return _writing(part.key, b"", reads=part.prev_kv)
+            return _writing(part.key, b"", reads=part.prev_kv or part.ignore_value)
         case etcd.EtcdDelete():
             return _writing(part.key, part.range_end, reads=part.prev_kv)
         case c.DeleteRange() | c.GetRange():

@@ -467,7 +467,7 @@ def test_a_writer_learns_no_version_of_an_unreadable_key():
     [
         (GuardPrefix(b"w/", per_key=True), DeleteRange(b"w/", b"w0")),
         (SetInvariant(b"w/secret", False, immutable=True), EtcdDelete(b"w/", b"w0")),
-        (SetInvariant(b"w/", True, minimum=0), EtcdPut(b"w/secret", b"", ignore_value=True)),
+        (SetInvariant(b"w/", True, minimum=0), EtcdPut(b"w/secret", b"secret")),
     ],
 )
 def test_errors_name_no_unreadable_key_or_value(rule, command):
