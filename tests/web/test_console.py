@@ -373,7 +373,7 @@ def test_typing_narrows_the_list_and_keeps_the_focus(console, kv):
     for text, left in (("a", 3), ("p", 2), ("p", 1)):
         console.page.write(text)
         console.page.until(f"document.querySelectorAll('.names li').length === {left}")
-        assert console.page.tell("document.activeElement.id") == "prefix"
+        assert console.page.tell("document.activeElement.id") == "search"
     console.click("fruit/")
     console.shows("banana", selector=".names")
 
@@ -413,6 +413,7 @@ def test_a_page_of_another_cluster_changes_nothing(console, kv):
     console.shows("Not saved: the cluster was recreated. Reload this page")
     assert kv.get("anew/key").value == b"old"
     console.click("Cancel")
+    console.open("cluster")  # the old page would go on polling
     console.page.complaints.clear()  # each request was refused
 
 

@@ -6,6 +6,8 @@ import shutil
 import subprocess
 import tarfile
 from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
 
 import pytest
 from console_page import NEEDS_BROWSER, console, tab  # noqa: F401 - fixtures
@@ -155,6 +157,22 @@ def test_who_changed_this_key_and_restoring_it(console, visit, cluster, tokens, 
     console.go("keys")
     console.fill("search", "U/TE")
     console.page.until("document.querySelector('.names')?.innerText === 'prices/eu/tea'")
+
+
+def test_watches_and_history_tell_the_same_time_and_user(cluster, tokens, kv):
+    with kv.watch("watched") as watch:
+        revision = kv.put("watched", "1").mod_revision
+        event = watch.next(timeout=60)
+    assert event.user == "root"
+    assert abs(datetime.now(UTC) - event.time) < timedelta(minutes=5)
+    (past,) = kv.history("watched").events
+    assert (past.time, past.user) == (event.time, "root")
+    with closing(HTTPConnection(cluster.nodes[0].http, timeout=60)) as http:
+        headers = {"Authorization": f"Bearer {tokens['vera']}"}
+        http.request("GET", f"/v1/watch?key=watched&after={revision - 1}", headers=headers)
+        line = next(each for each in http.getresponse() if each.startswith(b"data:"))
+    sent = json.loads(line.removeprefix(b"data:"))
+    assert (datetime.fromisoformat(sent["time"]), sent["user"]) == (event.time, "root")
 
 
 def test_which_runs_need_attention(console, visit, cluster, tokens, kv):
