@@ -10,7 +10,7 @@ from contextlib import closing
 from urllib.parse import quote
 
 import pytest
-from compat import tools
+from compat import manual, tools
 from compat.clusters import LIMIT_S, Access, issue_certificates, tls_options
 from compat.kubernetes_control_plane import ControlPlane
 from waiting import until
@@ -155,7 +155,8 @@ def plane(programs, store, access, tmp_path):
     if store.is_closed:
         names = "--etcd-cafile --etcd-certfile --etcd-keyfile"
         scheme, flags = "https", tls_options(access.tls, "kube-apiserver", names)
-    flags.append("--etcd-servers=" + ",".join(f"{scheme}://{each}" for each in store.endpoints))
+    _program, servers = manual.example("docs/etcd.md", "sh", store.endpoints).split()
+    flags.append(servers.replace("http", scheme))
     with closing(ControlPlane(programs, tmp_path, flags)) as started:
         yield started
 
