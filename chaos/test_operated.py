@@ -144,6 +144,25 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         }
 
 
+@pytest.mark.slow
+def test_a_closed_cluster_is_tested_with_a_password(operate, tmp_path):
+    operated = operate()
+    (password := tmp_path / "password").write_text("secret")
+    with operated.client(timeout=START_S) as kv:
+        kv.access.add_user("root", roles="admin")
+        kv.access.set_password("root", "secret")
+    with operated.client(user="root", password_file=password, timeout=START_S) as kv:
+        kv.access.set_mode("on")
+    login = ("--user=root", f"--password-file={password}")
+    done = chaos(operated, tmp_path / "run", *login, "--workload=mix", "--faults=", "--duration=2")
+
+    assert done.returncode == 0, done.stderr
+    with operated.client(user="root", password_file=password, timeout=START_S) as kv:
+        assert kv.access.refusals().refusals == ()
+    written = b"".join(each.read_bytes() for each in (tmp_path / "run").iterdir() if each.is_file())
+    assert b"kvr_" not in written
+
+
 def test_nodes_that_read_locally_are_found(operate, tmp_path):
     operated = operate(LOCAL_READS)
     done = chaos(operated, tmp_path / "run", "--negative=local-reads")

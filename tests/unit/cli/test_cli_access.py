@@ -9,6 +9,7 @@ import sys
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from typer.testing import CliRunner
+from waiting import until
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import credentials
@@ -152,4 +153,15 @@ def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
 
     done = subprocess.run([*program, *words], capture_output=True, text=True, check=False)
     assert (done.returncode, "user: cron" in done.stdout) == (0, True), done.stderr
+    assert node.refusals() == ()
+
+
+@pytest.mark.slow
+def test_bench_takes_the_credential(node):
+    before = node.store.node.machine.revision
+    words = "bench --workload put --callers 1 --seconds 0.2 --timeout 60"
+    # On a starved machine, a run may end before its first write.
+    until(lambda: CliRunner().invoke(app, words).exit_code == 0)
+
+    assert node.store.node.machine.revision > before
     assert node.refusals() == ()

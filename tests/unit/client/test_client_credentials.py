@@ -9,6 +9,7 @@ import pytest
 from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 from waiting import until
 
+from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_client import (
     AsyncClient,
     Client,
@@ -198,6 +199,19 @@ def test_a_refused_lease_is_lost_in_time_and_spares_its_batch(node, caplog):
         assert refused.lost.wait(TIMEOUT_S)
         assert node.admin.describe_lock("a").holders, "the client gives up before the store"
         assert kept.held
+
+
+def test_the_proxy_of_the_chaos_tools_forwards_the_token(node, token):
+    async def work():
+        async with (
+            CallProxy(node.endpoint, CallFaults(), seed=1) as proxy,
+            AsyncClient(proxy.endpoint, token=token, timeout=TIMEOUT_S) as kv,
+            kv.watch("shop/1") as watch,
+        ):
+            await kv.put("shop/1", "1")
+            return (await anext(watch)).entry.value
+
+    assert asyncio.run(work()) == b"1"
 
 
 # -- Rotation

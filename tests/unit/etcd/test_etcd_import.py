@@ -133,6 +133,18 @@ def raising(error):
 ABC = {b"a": b"1", b"b": b"2", b"c": b"3"}
 
 
+def test_a_closed_cluster_gets_the_credential(source, target, run, tmp_path):
+    source.put(ABC)
+    target.client.access.add_user("root", roles="admin")
+    (token := tmp_path / "token").write_text(target.client.access.create_token("root").secret)
+    with Client(target.address, token_file=token, timeout=60) as kv:
+        kv.access.set_mode("on")
+
+        assert run().exit_code == 1
+        assert run("--token-file", str(token)).exit_code == 0
+        assert {each.key: each.value for each in kv.list("")} == ABC
+
+
 def test_all_keys_arrive_and_a_second_run_writes_nothing(run, source, target):
     limits = RequestLimits()
     values = {b"key/%03d" % number: b"%d" % number for number in range(150)}
