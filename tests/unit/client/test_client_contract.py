@@ -80,6 +80,14 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Resolve",
         "Watch",
         "WatchMembers",
+        "Login",
+        "WhoAmI",
+        "ListUsers",
+        "ListRoles",
+        "ListQuotas",
+        "ListRefusals",
+        "AccessStatus",
+        "CheckAccess",
     }
 
 
