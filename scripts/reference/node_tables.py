@@ -14,6 +14,7 @@ from kvraft.frontends.http import metrics as http_metrics
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
+from kvraft_client import credential
 from kvraft_client.errors import Failure, Outcome, error_for
 from kvraft_client.values import ClientWarningCode
 from kvraft_client.variables import VARIABLES
@@ -36,7 +37,10 @@ def settings() -> Iterator[str]:
     yield "## Client variables"
     yield "The command line and the framework integrations read these environment variables."
     variables = {"endpoints": "KVRAFT_ENDPOINTS", **VARIABLES}
-    rows = ([code(each), code(f"--{name}"), code(name)] for name, each in variables.items())
+    variables |= {**credential.VARIABLES, "allow_cleartext": credential.CLEARTEXT_VARIABLE}
+    flags = {name: code(f"--{name.replace('_', '-')}") for name in variables}
+    flags |= {"token": "none", "password": "none"}  # a process list would show the secret
+    rows = ([code(each), flags[name], code(name)] for name, each in variables.items())
     yield table(["Variable", "Flag", "Argument of [Client](python.md#client)"], rows)
 
 
