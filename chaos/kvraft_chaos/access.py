@@ -41,7 +41,7 @@ class Access:
 
     def channel(self, address: str, options: Options) -> grpc.Channel:
         """Open a channel to one node."""
-        tls = {name: self.given.get(name) for name in ("ca", "cert", "key")}
+        tls: dict[str, Any] = {name: self.given.get(name) for name in ("ca", "cert", "key")}
         credentials = configure(address, **tls).credentials
         channel: grpc.Channel = self._dials(grpc)(address, credentials, options)
         return channel
@@ -54,7 +54,7 @@ class Access:
         return replace(self, given={**kept, "token": token})
 
     @property
-    def metadata(self) -> Sequence[tuple[str, str]]:
+    def metadata(self) -> tuple[tuple[str, str], ...]:
         """The metadata for the calls on a channel."""
         token = self.given.get("token")
         return (("authorization", f"Bearer {token}"),) if token else ()

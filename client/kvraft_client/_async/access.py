@@ -131,12 +131,13 @@ class AsyncAccessControl:
         """
         request = access_pb2.UpdateUserRequest(
             name=name,
-            enabled=None if enabled is None else as_switch("enabled", enabled),
             add_roles=names_of("add_roles", add_roles),
             remove_roles=names_of("remove_roles", remove_roles),
             add_certificate_names=names_of("certificate names", add_certificate_names),
             remove_certificate_names=names_of("certificate names", remove_certificate_names),
         )
+        if enabled is not None:
+            request.enabled = as_switch("enabled", enabled)
         await self._mutations.send(rpc.UPDATE_USER, request, timeout=timeout)
 
     async def set_password(

@@ -106,7 +106,8 @@ def _is_ready(answer: NodeStatus) -> bool:
         return answer.quorum_reachable and answer.cluster_id != 0
     # The health check needs no credential.
     with _channel(answer.endpoint) as channel, suppress(grpc.RpcError):
-        return bool(channel.unary_unary(HEALTH_CHECK)(b"", timeout=PROBE_S) == SERVING)
+        check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(HEALTH_CHECK)
+        return check(b"", timeout=PROBE_S) == SERVING
     return False
 
 
