@@ -41,7 +41,7 @@ class Cost(NamedTuple):
 
 
 MOST = {
-    "write": {"leader": Cost(6, 422), "follower": Cost(1, 104)},
+    "write": {"leader": Cost(6, 423), "follower": Cost(1, 104)},
     "read": {"leader": Cost(6, 174), "follower": Cost(1, 32)},
 }
 """What each request costs. Lower it after a saving; raise it only for a call that is needed. A

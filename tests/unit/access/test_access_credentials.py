@@ -255,10 +255,10 @@ NEW_TOKEN = AddToken("admin", token_digest(token("new").encode()))
     ("mode", "missed", "user"),
     [
         (Mode.ON, [NEW_TOKEN], "new"),
-        (Mode.ON, [SetRole("nobody", ALL)], "nobody"),
-        (Mode.ON, [SetAccess(Mode.OFF)], None),
-        (Mode.OFF, [NEW_TOKEN, SetAccess(Mode.ON)], "new"),
-        (Mode.DRY_RUN, [NEW_TOKEN, SetAccess(Mode.ON)], "new"),
+        pytest.param(Mode.ON, [SetRole("nobody", ALL)], "nobody", marks=SLOW),
+        pytest.param(Mode.ON, [SetAccess(Mode.OFF)], None, marks=SLOW),
+        pytest.param(Mode.OFF, [NEW_TOKEN, SetAccess(Mode.ON)], "new", marks=SLOW),
+        pytest.param(Mode.DRY_RUN, [NEW_TOKEN, SetAccess(Mode.ON)], "new", marks=SLOW),
     ],
     ids=["token", "grant", "off", "on", "on after a dry run"],
 )
