@@ -121,10 +121,10 @@ const PASSING = new Set([
   "DEADLINE",
 ]);
 /**
- * HTTP statuses that come from the state machine. A retry returns the stored first result, so these statuses prove
- * that no earlier attempt was applied.
+ * HTTP statuses which prove that no earlier attempt was applied. A retry gets the state machine's stored first
+ * result, and a request that is too large (413) was too large in every attempt.
  */
-const DECIDED = new Set([404, 409, 412]);
+const DECIDED = new Set([404, 409, 412, 413]);
 
 /** An error response or a missing response. `outcome` says whether a mutation may have been applied. */
 export class Problem extends Error {
