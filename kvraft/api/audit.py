@@ -71,7 +71,7 @@ class Audit:
     def dropped(self) -> int:
         return 0 if self._sink is None else self._sink.dropped
 
-    def record(self, event: Event, outcome: str, **given: Value) -> None:
+    def record(self, event: Event, outcome: str, /, **given: Value) -> None:
         """Record an event, without the fields that are None. Never pass a value or a secret."""
         if self._sink is None:
             return
@@ -115,7 +115,7 @@ class Audit:
             if isinstance(outcome, Answer):
                 stored = outcome.result if isinstance(outcome.result, Replayed) else None
                 result = outcome.result if stored is None else stored.result
-                fields: dict[str, Value] = {"replayed": stored and True}
+                fields: dict[str, Value] = {"replayed": None if stored is None else True}
                 if isinstance(result, AccessResult) and result.token_id:
                     fields["token_id"] = result.token_id
                 record(result.reason.value if isinstance(result, Refused) else OK, **fields)
