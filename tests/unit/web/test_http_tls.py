@@ -140,11 +140,12 @@ async def test_an_open_connection_does_not_outlive_the_right_to_it(tmp_path, mon
     files, old, new = Files(tmp_path), trustme.CA(), trustme.CA()
     files.write(old)
     certificates = Certificates(files.paths)
-    end = datetime.now(UTC) + timedelta(seconds=2 if loss == "certificate" else 600)
     context = client_of(old, own=False)
-    old.issue_cert("client", not_after=end).configure_cert(context)
     quick = HttpLimits(stall_s=0.1)
     async with serving(quick, tls=certificates) as http:
+        # The certificate is issued after the node's start, which must not use up its lifetime.
+        end = datetime.now(UTC) + timedelta(seconds=3 if loss == "certificate" else 600)
+        old.issue_cert("client", not_after=end).configure_cert(context)
         host, _, number = http.address.rpartition(":")
         streams = [
             await asyncio.open_connection(
