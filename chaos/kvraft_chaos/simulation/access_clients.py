@@ -15,6 +15,7 @@ from kvraft.core.results import AcquireResult, LeaseResult
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.replica.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
+from kvraft_chaos.simulation import campaign
 from kvraft_chaos.simulation.access_checks import Secret
 from kvraft_chaos.simulation.access_frontend import TIMEOUT, AccessFrontend, Read
 from kvraft_chaos.simulation.access_traffic import ADMIN, MODES, USERS, AccessCommands
@@ -26,6 +27,7 @@ from kvraft_chaos.simulation.etcd_clients import LEASE_IDS
 from kvraft_chaos.simulation.etcd_traffic import EtcdCommands
 from kvraft_chaos.simulation.nemesis import CLIENTS, Fault, draw_plan
 from kvraft_chaos.simulation.node import Settings, SimulatedNode
+from kvraft_chaos.simulation.workload_clients import WorkloadClients
 from kvraft_chaos.simulation.world import World
 
 ACCESS: Final = "access"
@@ -226,6 +228,13 @@ class AccessCampaign(Campaign):
         for node in self._world.nodes.values():
             node.start()
         self._world.run(QUIET)
+
+    def _judge(self, clients: Clients | WorkloadClients) -> None:
+        """Wait for the nodes that a fault restarts only after the short quiet phase."""
+        world, give_up_at = self._world, self._world.now + campaign.QUIET
+        while world.now < give_up_at and not all(node.process for node in world.nodes.values()):
+            world.run(0.1)
+        super()._judge(clients)
 
     def _clients(self) -> AccessClients:
         return AccessClients(self._world, self._seed, self._horizon)
