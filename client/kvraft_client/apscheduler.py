@@ -85,7 +85,18 @@ class OnceExecutor(BaseExecutor):
     the default that APScheduler computes from the current time.
 
     `EVENT_JOB_SUBMITTED` is emitted in every process, but the events for a run's outcome are
-    emitted in only one process.
+    emitted in only one process. `job.next_run_time` reflects only the local scheduler.
+
+    The processes also differ from a single scheduler in these ways:
+
+    - If a due job has to wait for kvraft or a free thread, the first four minutes do not count
+      toward `misfire_grace_time`.
+    - Postponing a job's next run in one process postpones it in all processes.
+    - Once a job has run, only a change of its trigger can make its next run earlier. Otherwise,
+      every process that rescheduled the job would cause an extra run.
+    - If you delete a job from your code without calling `remove_job` and add it back later, the
+      runs that were due in between count as missed.
+    - A `date` job with a fixed `run_date` runs once, even if every process start adds it again.
     """
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 10) -> None:

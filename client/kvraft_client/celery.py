@@ -37,8 +37,13 @@ class Scheduler(beat.Scheduler):
     - `kvraft_endpoints`: the cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 
     Two running beat processes may define different tasks under the same schedule entry name, for
-    example during a rolling deployment. Both tasks are then sent to the broker. To tell them apart,
-    the store records the second task under the name `ENTRY (TASK)`.
+    example during a rolling deployment. Both tasks are then sent to the broker, with a warning. To
+    tell them apart, the store records the second task under the name `ENTRY (TASK)`.
+
+    If you remove a schedule entry and add it back before kvraft has forgotten it, beat sends the
+    missed task. kvraft forgets the entry after beat has run without it for six hours, or after a
+    beat process has started and exited without it. Changing the time zone keeps each entry's last
+    run time.
 
     If a beat process is killed, the other beat processes assume for up to six hours that it is
     still running.

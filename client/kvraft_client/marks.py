@@ -267,6 +267,13 @@ class AnswerNotKept(NotApplied):
     """An earlier call with this key succeeded, but its result could not be stored.
 
     This call did nothing. The work is done, so do not repeat it with a new key.
+
+    Before storing a result, kvraft checks that it can be rebuilt from JSON. This check runs any
+    pydantic validators. A result is not stored if it exceeds 1 MB or contains:
+
+    - a secret, or an excluded or private field that differs from its default;
+    - an instance of a subclass that the annotation does not name;
+    - a non-JSON value, such as a UUID, without a type annotation.
     """
 
     reason = "NOT_KEPT"

@@ -24,6 +24,10 @@ def name_of(job: Any) -> str:
     If the application gave the job an ID, that ID is the job's name. Otherwise, the name is built
     from the job's function, arguments and trigger, converted to text.
 
+    Give an ID to a `calendarinterval` job without `start_date`. Otherwise, processes that start on
+    different days treat it as different jobs. A job that cannot be named, or whose name conflicts
+    with another job's, logs an error whenever it is due.
+
     Two jobs in one process may have the same name only in these cases:
 
     - They are one-off jobs with different dates, or only one of them is a one-off job.

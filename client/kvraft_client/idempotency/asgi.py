@@ -64,6 +64,10 @@ class IdempotencyMiddleware:
     The middleware buffers each response, and stores it before sending it to the client. A response
     larger than 1 MB is not stored, and is streamed to the client instead.
 
+    With FastAPI's `@app.middleware("http")`, a failed streaming response can look complete, because
+    the exception is raised only afterwards. The middleware therefore waits up to 0.25 s for an
+    exception after any response without `Content-Length`.
+
     The wrapped application cannot use the ASGI extensions `http.response.*`, such as trailers. All
     other ASGI extensions, including `tls`, remain available.
     """

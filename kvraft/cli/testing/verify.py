@@ -63,6 +63,10 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
     docs/testing-your-program.md describes the models and how to record a history. Exit status: 0
     valid, 1 invalid, 2 unknown (the checker ran out of time or memory, or could not check some
     operations), 3 no verdict (bad input).
+
+    A Jepsen history (history.edn, history.txt or a log file) can be checked against two models.
+    With register, a read of nil means that the register was absent, whereas Jepsen's own checker
+    accepts nil in any state. With lock, each lock is a non-reentrant mutex without a lease.
     """
     with errors_as_no_verdict():
         state = None if initial is None else _initial_state(initial)
