@@ -89,6 +89,11 @@ class User:
     def password(self) -> Credential | None:
         return next(iter(self._of_kind(CredentialKind.PASSWORD)), None)
 
+    def is_usable(self, unix_ms: int) -> bool:
+        """Return whether the user is enabled, and has a credential that is valid at a time."""
+        is_valid = (not 0 < each.expires_unix_ms <= unix_ms for each in self.credentials)
+        return self.enabled and any(is_valid)
+
     def _of_kind(self, kind: CredentialKind) -> tuple[Credential, ...]:
         return tuple(each for each in self.credentials if each.kind is kind)
 

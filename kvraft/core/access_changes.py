@@ -1,6 +1,6 @@
 """Applies the commands that change users, roles and the mode. `access_commands` has the rules."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import assert_never
 
@@ -44,7 +44,7 @@ class _RefusedError(Exception):
 def change_access(
     access: Access, command: RightsCommand, caller: Caller, unix_ms: int
 ) -> AccessResult | Refused:
-    """Apply a command completely, or reject it. `unix_ms` is only recorded in new credentials."""
+    """Apply a command completely, or reject it. `unix_ms` is the wall-clock time of its entry."""
     draft = _Draft(access, caller, unix_ms)
     try:
         draft.plan(command)
@@ -96,16 +96,23 @@ class _Draft:
         if self._mode is not Mode.ON:
             return
         access = self._access
-        roles = {**BUILT_IN_ROLES, **access.roles, **self._roles}
-        powerful = {ROOT} | {name for name, grants in roles.items() if _ADMIN in (grants or ())}
-        for user in {**access.users, **self._users}.values():
-            if user and user.enabled and user.credentials and not powerful.isdisjoint(user.roles):
-                return
+        if self._has_admin({**access.users, **self._users}, {**access.roles, **self._roles}):
+            return
+        if access.mode is Mode.ON and not self._has_admin(access.users, access.roles):
+            return  # the last token has expired, and the repair can take several commands
         raise _RefusedError(
             Reason.LOCKOUT,
             "the change would leave no enabled administrator with a credential while access"
             " control is on; first give another user the role admin and a credential",
         )
+
+    def _has_admin(
+        self, users: Mapping[str, User | None], roles: Mapping[str, tuple[Grant, ...] | None]
+    ) -> bool:
+        known = {**BUILT_IN_ROLES, **roles}
+        powerful = {ROOT} | {name for name, grants in known.items() if _ADMIN in (grants or ())}
+        admins = (each for each in users.values() if each and not powerful.isdisjoint(each.roles))
+        return any(each.is_usable(self._unix_ms) for each in admins)
 
     def commit(self) -> None:
         access = self._access
@@ -254,7 +261,7 @@ class _Draft:
             root = self._user(ROOT)
             if not self._access.rights_of(root).is_admin:
                 raise _RefusedError(Reason.ROLE_NOT_GRANTED, "user 'root' lacks the role 'root'")
-            may = root.enabled and bool(root.credentials)
+            may = root.is_usable(self._unix_ms)
             why = "user 'root' is disabled or has no credential"
         else:
             rights = self._access.rights(self._caller)

@@ -4,8 +4,8 @@ All of them need cluster version 5 and the verb ADMIN. Each is a `Mutation`, so 
 request ID. It returns an `AccessResult` or `Refused`, and creates no revision. A rejected command
 changes nothing. `access_validation` states the rules for names and sizes.
 
-While the mode is ON, a change is rejected with LOCKOUT if it would leave no enabled user that has
-both ADMIN and a credential. Exceeding a bound in `limits` is ACCESS_LIMIT.
+While the mode is ON, a change is rejected with LOCKOUT if it would remove the last enabled user
+that has both ADMIN and an unexpired credential. Exceeding a bound in `limits` is ACCESS_LIMIT.
 
 The state holds no secret. A *digest* is the SHA-256 hash of the exact bytes that a client sends as
 its bearer token (`token_digest`). A password is a token that the client can derive again.

@@ -567,7 +567,7 @@ class Entry:
     stamp_ms: int | None
     commands: tuple[Command, ...]
     unix_ms: int = 0
-    """The leader's wall-clock time, or 0. It is only displayed, and needs cluster version 5."""
+    """The leader's wall-clock time, or 0. It never measures a duration, and needs version 5."""
 
 
 # -- Codecs for the parts of commands

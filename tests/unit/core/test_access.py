@@ -235,6 +235,20 @@ def test_the_last_admin_cannot_lose_its_custom_role():
     assert {it.reason for it in by(machine, ALICE, SetRole("a"), DeleteRole("a"))} == {"LOCKOUT"}
 
 
+def test_an_expired_token_does_not_count_as_the_last_credential():
+    machine = with_users()
+    by(machine, ADA, AddToken("ada", DIGEST, expires_unix_ms=2_000))
+
+    def change(unix_ms, caller, command):
+        return machine.apply(machine.index + 1, Entry(None, (As(caller, command),), unix_ms))[0]
+
+    removal = ChangeUser("ada", remove_certificates=("ada.example",))
+    assert change(2_000, ADA, removal).reason is Reason.LOCKOUT
+    assert isinstance(change(1_999, ADA, removal), AccessResult)
+    # Once everybody is locked out, the repair can take several steps.
+    assert isinstance(change(2_000, RECOVERY, AddUser("eve", ("admin",))), AccessResult)
+
+
 def test_switching_on_is_refused_if_the_caller_would_lock_itself_out():
     machine, on = with_users(Mode.DRY_RUN), SetAccess(Mode.ON)
     assert {it.reason for it in apply(machine, on, As(BOB, on))} == {Reason.LOCKOUT}
