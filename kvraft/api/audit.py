@@ -4,9 +4,8 @@ The node that has received a request records it, and `apply` records nothing. Ea
 appears on one node, and a node that replays its log repeats no line.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
-from functools import partial
 from typing import Any, Final, Protocol, get_args
 
 from kvraft.api.context import RequestContext
@@ -29,7 +28,7 @@ from kvraft.core.access_commands import (
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import GRANTS_PER_ROLE
 from kvraft.core.results import AccessResult, Refused, Replayed
-from kvraft.core.rights import UNRANGED, described
+from kvraft.core.rights import UNRANGED, Rights, described
 from kvraft.replica.outcomes import Answer, Denied, Done
 
 Fields = Mapping[str, str | int | Sequence[str]]
@@ -73,6 +72,11 @@ class Audit:
 
     def record(self, event: Event, outcome: str, /, **given: Value) -> None:
         """Record an event, without the fields that are None. Never pass a value or a secret."""
+        self._put(event, outcome, given, is_frequent=event in (Event.REFUSAL, Event.LOGIN))
+
+    def _put(
+        self, event: Event, outcome: str, given: Mapping[str, Value], *, is_frequent: bool
+    ) -> None:
         if self._sink is None:
             return
         fields: dict[str, str | int | Sequence[str]] = {"event": event.value, "outcome": outcome}
@@ -83,7 +87,7 @@ class Audit:
                 fields[name] = value
             elif value is not None:
                 fields[name] = [_text(each) for each in value[:GRANTS_PER_ROLE]]
-        self._sink.put(fields, is_frequent=event in (Event.REFUSAL, Event.LOGIN))
+        self._sink.put(fields, is_frequent=is_frequent)
 
     def on_refusal(self, refusal: Refusal) -> None:
         missing = refusal.missing
@@ -99,17 +103,28 @@ class Audit:
             dry_run=refusal.is_dry_run or None,
         )
 
-    def recording(self, context: RequestContext, user: str, command: Any, done: Done) -> Done:
-        """Return a callback that records the outcome of an `AccessCommand`, and calls `done`."""
-        record = partial(
-            self.record,
-            Event.CHANGE,
-            user=user,
-            address=context.caller,
-            method=context.method,
-            change=type(command).__name__,
-            **_details(command),
-        )
+    def recording(
+        self, context: RequestContext, rights: Callable[[], Rights | None], command: Any, done: Done
+    ) -> Done:
+        """Return a callback that records the outcome of an `AccessCommand`, and calls `done`.
+
+        `rights` returns the caller's present rights. A lagging node learns them only later, and the
+        command itself can end them.
+        """
+        before = rights()
+
+        def record(outcome: str, **more: Value) -> None:
+            caller = before or rights()
+            given: dict[str, Value] = {
+                "user": "" if caller is None else caller.user,
+                "address": context.caller,
+                "method": context.method,
+                "change": type(command).__name__,
+            }
+            # Anybody can send a change that fails, and must not fill a disk that way.
+            is_frequent = outcome != OK and not (caller is not None and caller.is_admin)
+            fields = given | _details(command) | more
+            self._put(Event.CHANGE, outcome, fields, is_frequent=is_frequent)
 
         def on_outcome(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Answer):

@@ -28,7 +28,9 @@ from kvraft.replica.retries import Cancellable
 logger = logging.getLogger("kvraft")
 
 CATCH_UP_S: Final = 2.0
-"""Time for which a call that may work without a quorum waits for the current rights."""
+"""Time for which a call waits for the current rights. A stranger can make the node keep a request
+for this long.
+"""
 STALE_RIGHTS_MS: Final = 3_000
 """A node serves data for this long without a quorum. Later it could have missed a revocation."""
 RECOVERY_LOG_S: Final = 1.0
@@ -103,7 +105,8 @@ class Gatekeeper:
                 f"{node.name} serves no data, because access control is on and the node has had no"
                 f" quorum for {STALE_RIGHTS_MS // 1000} s, so it may have missed a revocation"
             )
-            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice="use another node")
+            advice = "use another node, or this node's recovery token"
+            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
     async def require(self, context: RequestContext, need: Need) -> None:
         """Raise CallError unless the caller may make a call that needs no quorum by itself.
@@ -186,6 +189,7 @@ class Submission:
         "_context",
         "_deadline",
         "_done",
+        "_failure",
         "_is_cancelled",
         "_is_current",
         "_keeper",
@@ -206,6 +210,7 @@ class Submission:
         self._pending: Cancellable | None = None
         self._is_cancelled = self._is_current = False
         self._caller: Caller | None = None
+        self._failure: Denied | None = None
         self._attempt()
 
     def cancel(self) -> None:
@@ -236,9 +241,11 @@ class Submission:
 
     def _catch_up(self) -> None:
         self._is_current = True
-        self._attempts.read_barrier(self._deadline, self._on_caught_up)
+        deadline = min(self._deadline, self._keeper.node.now() + CATCH_UP_S)
+        self._attempts.read_barrier(deadline, self._on_caught_up)
 
     def _on_caught_up(self, failure: Denied | None) -> None:
+        self._failure = failure
         if not self._is_cancelled:
             self._attempt(failure)
 
@@ -260,6 +267,9 @@ class Submission:
         if denial.refused.reason is Reason.UNAUTHENTICATED and context.credential.proofs:
             if is_refused and not self._is_current:  # the command has left no trace
                 self._catch_up()
+                return
+            if is_refused and self._caller is None and self._failure is not None:
+                self._done(unverified(self._failure))  # the leader has not seen the credential
                 return
             if denial == NO_CREDENTIAL:
                 denial = context.credential.rejection(keeper.node.machine.access)

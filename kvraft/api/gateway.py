@@ -19,6 +19,7 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
 from kvraft.api.gatekeeper import Attempts, Gatekeeper, Submission
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.needs import PUBLIC
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Acquire, Command, Outcome, Reason, Request
@@ -93,7 +94,7 @@ class Gateway:
         bare = command.mutation if command.__class__ is Request else command
         if bare.__class__ in AUDITED:  # no handle: a client must not escape the log by leaving
             keeper = self.gatekeeper
-            done = keeper.audit.recording(context, keeper.user(context), bare, done)
+            done = keeper.audit.recording(context, partial(keeper.rights, context), bare, done)
             Submission(keeper, self._attempts, context, command, deadline, done)
             return None
         if context.credential.proofs or self._node.machine.access.revision:
@@ -158,7 +159,7 @@ class Gateway:
             left = min(CATCH_UP_S, context.remaining(self.now()) or inf)
             brief = context._replace(received_at=self.now(), timeout=left)
             with suppress(CallError):
-                await self.view(brief, lambda _: None)
+                await self.view(brief, lambda _: None, need=PUBLIC)
 
     async def watch(
         self,
@@ -292,8 +293,9 @@ class Gateway:
             return False  # this node may be lagging, so check with a read barrier
         if machine.access.mode is not _OFF and self.gatekeeper.would_refuse(context, need):
             return False  # the same applies to rights
-        if options.revision is not None:
-            return True
+        if options.revision is not None:  # the data cannot be stale, but the rights can
+            is_open = machine.access.mode is not Mode.ON
+            return is_open or options.serializable or not self._node.quorum_reachable()
         is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
         return options.serializable and is_fresh
 

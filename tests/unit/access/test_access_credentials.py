@@ -14,8 +14,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from http_node import close
+from service_node import LIGHT
 
 from kvraft.api import refusals
+from kvraft.api.etcd.gateway import EtcdGateway
+from kvraft.api.gatekeeper import CATCH_UP_S
 from kvraft.core.access_commands import (
     RECOVERY,
     AddToken,
@@ -27,9 +30,13 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.commands import As, Put, encode_command
+from kvraft.core.commands import As, Outcome, Put, Reason, encode_command
+from kvraft.core.limits import RequestLimits
+from kvraft.etcd import watch_pb2 as etcd_watch_pb2
+from kvraft.etcd import watch_pb2_grpc as etcd_watch_pb2_grpc
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.node.in_memory import MemoryNode
+from kvraft.replica.outcomes import Denied
 from kvraft.v1 import access_pb2, access_pb2_grpc
 
 pytestmark = pytest.mark.asyncio
@@ -274,6 +281,7 @@ async def test_a_lagging_follower_refuses_nothing_that_the_cluster_allows(mode, 
     [
         (KV + "Put", OWN),
         (KV + "Get", OWN),
+        (KV + "Get", {**OWN, "revision": 1}),
         ("/kvraft.v1.WatchService/Watch", {**OWN, "start_revision": 1}),
         ("/kvraft.v1.ClusterService/TransferLeadership", {}),
     ],
@@ -293,6 +301,42 @@ async def test_a_node_that_cannot_catch_up_does_not_call_a_token_wrong():
         closed.node.environment.iterate()
         for _, path, fields in CALLS[:-1]:
             assert (await closed.call("in-process", path, fields, "new")).code == "UNAVAILABLE"
+        assert not closed.refusals
+
+
+@pytest.mark.parametrize("mode", [Mode.OFF, Mode.DRY_RUN])
+async def test_a_follower_that_cannot_learn_of_the_switch_does_not_call_a_token_wrong(mode):
+    async with lagging(mode, NEW_TOKEN, SetAccess(Mode.ON)) as follower:
+        failure = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
+        follower.node.read_barrier = lambda _deadline, done, _reads=1: done(failure)
+        assert (await follower.call("in-process", KV + "Put", OWN, "new")).code == "UNAVAILABLE"
+        assert not follower.refusals
+
+
+async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefly():
+    """No limit on bytes covers a write while it waits for the current rights."""
+    async with closed_node() as closed:
+        node, outcomes = closed.node, []
+        node.consensus.quorum_reachable = lambda: False
+        node.environment.iterate()
+        gateway = EtcdGateway(
+            closed.services.gatekeeper, LIGHT, RequestLimits(), takes_fences=False
+        )
+        gateway.submit(gateway.context("test", None, 30.0), Put(b"k", b"v"), outcomes.append)
+        node.environment.advance(CATCH_UP_S + 1)
+        node.environment.iterate()
+        assert [each.reason for each in outcomes] == [Reason.UNAUTHENTICATED]
+
+
+async def test_a_follower_catches_up_for_an_etcd_progress_report_without_a_refusal():
+    async with closed_node(Mode.DRY_RUN) as closed:
+        closed.node.retries.revision = closed.node.machine.revision + 1
+        stub = etcd_watch_pb2_grpc.WatchStub(await closed.channel("nghttp2"))
+        requests = [{"progress_request": {}}, {"create_request": OWN}]
+        messages = [etcd_watch_pb2.WatchRequest(**each) for each in requests]
+        stream = stub.Watch(iter(messages), metadata=tuple(bearer("reader").items()))
+        assert (await stream.read()).created
+        stream.cancel()
         assert not closed.refusals
 
 
