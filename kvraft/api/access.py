@@ -1,7 +1,7 @@
 """AccessService: users, roles, tokens, quotas and the access mode."""
 
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
@@ -22,6 +22,7 @@ from kvraft.api.needs import ANY_USER
 from kvraft.api.requests import identity_of, no_choice
 from kvraft.core.access import BUILT_IN_ROLES, Access, User
 from kvraft.core.access_commands import (
+    ROOT,
     AccessCommand,
     AddToken,
     AddUser,
@@ -153,18 +154,22 @@ class AccessService:
     # -- Roles
 
     def set_role(self, request: pb.SetRoleRequest) -> CommandCall[pb.SetRoleResponse]:
-        return self._change(request, SetRole(request.name, grants_of(request.grants)))
+        return self._change(
+            request, SetRole(request.name, _new_grants(request.name, request.grants))
+        )
 
     def update_role(self, request: pb.UpdateRoleRequest) -> CommandCall[pb.UpdateRoleResponse]:
-        added, removed = grants_of(request.add_grants), grants_of(request.remove_grants)
-        return self._change(request, ChangeRole(request.name, added, removed))
+        added = _new_grants(request.name, request.add_grants)
+        command = ChangeRole(request.name, added, grants_of(request.remove_grants))
+        return self._change(request, command)
 
     def remove_role(self, request: pb.RemoveRoleRequest) -> CommandCall[pb.RemoveRoleResponse]:
         return self._change(request, DeleteRole(request.name))
 
     def list_roles(self, request: pb.ListRolesRequest) -> ReadCall[pb.ListRolesResponse]:
         def write(response: pb.ListRolesResponse, machine: StateMachine) -> None:
-            roles = {**machine.access.roles, **BUILT_IN_ROLES}
+            access = machine.access
+            roles = {name: access.grants_of(name) for name in (*access.roles, *BUILT_IN_ROLES)}
             later = (name for name in sorted(roles) if name > request.after)
             page = self._with_header(response).roles
             response.more = _fill_page(page, later, lambda name: role_message(name, roles[name]))
@@ -203,11 +208,12 @@ class AccessService:
         del request
 
         def view(machine: StateMachine) -> pb.AccessStatusResponse:
-            access = machine.access
+            access, now = machine.access, self._node.unix_ms()
+            usable = (each for each in access.users.values() if each.is_usable(now))
             response = pb.AccessStatusResponse(
                 mode=f"ACCESS_MODE_{access.mode.name}",
                 users=len(access.users),
-                admins=sorted(name for name, it in access.users.items() if _is_admin(access, it)),
+                admins=sorted(each.name for each in usable if access.rights_of(each).is_admin),
                 obstacles=self._obstacles(context, machine),
             )
             return self._with_header(response)
@@ -302,8 +308,13 @@ def _fill_page(page: Any, items: Iterable[Item], convert: Callable[[Item], Messa
     return False
 
 
-def _is_admin(access: Access, user: User) -> bool:
-    return user.enabled and bool(user.credentials) and access.rights_of(user).is_admin
+def _new_grants(role: str, given: Sequence[pb.AccessGrant]) -> tuple[Grant, ...]:
+    if role == ROOT and given:
+        raise invalid(
+            f"cannot give grants to the role {ROOT!r}, because it always confers the right admin, "
+            "as in etcd; choose another name"
+        )
+    return grants_of(given)
 
 
 def _fill_check(response: pb.CheckAccessResponse, access: Access, user: User, need: Grant) -> None:

@@ -1,11 +1,13 @@
 """Converts between access control's protobuf messages and the state machine's types."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
-from kvraft.api.errors import invalid
+from kvraft.api.errors import invalid, require
 from kvraft.api.requests import no_choice
 from kvraft.core.access import BUILT_IN_ROLES, User
 from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.field_checks import too_many
+from kvraft.core.limits import GRANTS_PER_ROLE
 from kvraft.core.prefixes import prefix_end
 from kvraft.core.quotas import Quota
 from kvraft.core.rights import UNRANGED
@@ -33,7 +35,9 @@ def grant_of(given: access_pb2.AccessGrant) -> Grant:
     return Grant(verb)
 
 
-def grants_of(given: Iterable[access_pb2.AccessGrant]) -> tuple[Grant, ...]:
+def grants_of(given: Sequence[access_pb2.AccessGrant]) -> tuple[Grant, ...]:
+    """Convert grants. They are counted first, because converting too many would stall the node."""
+    require(too_many("grants", len(given), GRANTS_PER_ROLE))
     return tuple(map(grant_of, given))
 
 
