@@ -7,6 +7,21 @@ from typing import get_args
 import pytest
 
 from kvraft.consensus.interface import ApplyError
+from kvraft.core.access_commands import (
+    AddToken,
+    AddUser,
+    ChangeRole,
+    ChangeUser,
+    DeleteRole,
+    DeleteUser,
+    Grant,
+    Mode,
+    RevokeToken,
+    SetAccess,
+    SetQuota,
+    SetRole,
+    Verb,
+)
 from kvraft.core.commands import (
     Acquire,
     Action,
@@ -93,6 +108,16 @@ BAD = (
     EtcdTxn((), (EtcdPut(KEY, b""),)),
     EtcdLeaseGrant(10_000, 77),
     Compact(1),
+    AddUser("bad"),
+    ChangeUser("bad", enabled=False),
+    DeleteUser("bad"),
+    AddToken("bad", bytes(32)),
+    RevokeToken(77),
+    SetRole("bad"),
+    ChangeRole("bad", (Grant(Verb.READ),)),
+    DeleteRole("bad"),
+    SetAccess(Mode.OFF),
+    SetQuota(KEY, 1),
 )
 """A command of each kind."""
 LIMIT = 5.0

@@ -130,9 +130,10 @@ def test_the_newest_versions_meet_every_python_and_the_oldest_the_first(checkout
         "python3.13-newest",
         "python3.12-oldest",
         "python3.12-oldest",  # the schedulers
+        "python3.12-oldest",  # OpenTelemetry
         oldest_with_protobuf_6,
     ]
     bound = [Path(words[0]).parts[-3] for words in asked if "-c" in words]
-    assert bound == ["python3.12-oldest"]
+    assert set(bound) == {"python3.12-oldest"}
     oldest = checkout / "build" / "versions" / "oldest.txt"
     assert oldest.read_text().split() == ["one==1.2", "two==4.5.6"]

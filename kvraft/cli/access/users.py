@@ -149,6 +149,8 @@ def _update(settings: Settings, name: str, done: str = "changed", **changes: Any
 def _new_password(name: str, file: str | None) -> str:
     if file is not None:
         return read_secret("password", file)
+    if sys.stdin is None:
+        raise failure("error: cannot read the password, because standard input is closed")
     if not sys.stdin.isatty():
         return sys.stdin.readline().rstrip("\r\n")
     password = getpass(f"New password of {printable(name)}: ")

@@ -31,7 +31,8 @@ def credential_arguments(
         return {"token": None, "user": user, **_from_file("password", password_file)}
     if user is None and not any(map(os.environ.get, TOKEN_VARIABLES)):
         user = os.environ.get("KVRAFT_USER") or None
-    may_ask = sys.stdin.isatty() and not any(map(os.environ.get, PASSWORD_VARIABLES))
+    has_terminal = sys.stdin is not None and sys.stdin.isatty()
+    may_ask = has_terminal and not any(map(os.environ.get, PASSWORD_VARIABLES))
     if user is not None and ":" not in user and may_ask:
         return {"user": user, "password": _prompted(user)}
     return {"token": None, "user": user}

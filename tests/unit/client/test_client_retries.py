@@ -10,7 +10,6 @@ from moved_clock import Clock
 from own_time import own_time
 
 from kvraft_client import (
-    AccessDenied,
     Compacted,
     DeadlineExceeded,
     Exhausted,
@@ -21,6 +20,7 @@ from kvraft_client import (
     NotApplied,
     Outcome,
     OutcomeUnknown,
+    PermissionDenied,
     TooLarge,
     Unreachable,
 )
@@ -43,7 +43,7 @@ def puts(nodes):
         (Code.RESOURCE_EXHAUSTED, "NO_SPACE", NoSpace),
         (Code.RESOURCE_EXHAUSTED, "TOO_MANY_LEASES", Exhausted),
         (Code.OUT_OF_RANGE, "COMPACTED", Compacted),
-        (Code.PERMISSION_DENIED, "SOME_NEW_REASON", AccessDenied),
+        (Code.PERMISSION_DENIED, "SOME_NEW_REASON", PermissionDenied),
         (Code.FAILED_PRECONDITION, "SOME_NEW_REASON", NotApplied),
     ],
 )

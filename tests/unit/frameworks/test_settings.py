@@ -10,7 +10,7 @@ import pytest
 from fake_node import FakeNode, bare
 from waiting import until
 
-from kvraft_client import Client, InvalidRequest, Unavailable, operations, shared
+from kvraft_client import AccessDenied, Client, InvalidRequest, Unavailable, operations, shared
 from kvraft_client.settings import InvalidSetting, Settings
 
 
@@ -172,7 +172,7 @@ def test_who_is_refused_does_not_ask_all_the_time(monkeypatch):
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.5)
     node = FakeNode()
     node.script["Watch"] = [bare(grpc.StatusCode.PERMISSION_DENIED)] * 1_000
-    with pytest.raises(Unavailable, match="PERMISSION_DENIED"):
+    with pytest.raises(AccessDenied, match="PERMISSION_DENIED"):
         Settings("shop/", endpoints=node.endpoint).get("colour")
     assert len(node.named("Watch")) < 5
     shared.close()

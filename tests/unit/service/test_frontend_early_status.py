@@ -24,7 +24,7 @@ async def test_the_status_and_the_reset_share_one_write(node, limits) -> None:
     """nginx reuses a connection after the status. A later reset would fail the next call."""
     writes = asyncio.Queue()
     transport = Mock(asyncio.Transport, write=writes.put_nowait)
-    transport.get_extra_info.return_value = ("127.0.0.1", 1)
+    transport.get_extra_info.side_effect = {"peername": ("127.0.0.1", 1)}.get
     transport.is_closing.return_value = False
     frontend = Nghttp2Frontend(Services(node, limits=limits))
     connection = frontend.connection()
