@@ -20,7 +20,7 @@ from kvraft_client.fences import Fencing
 from kvraft_client.lock_values import JobState
 from kvraft_client.operations import Operation
 from kvraft_client.policy.retry import Outcome
-from kvraft_client.values import Entry
+from kvraft_client.values import Entry, keep_state
 
 MARKER_PREFIX = b"kvraft/once/"
 """Prefix of the keys that store the state of run-once jobs and idempotent calls. The full key is
@@ -115,6 +115,7 @@ class RunRecord:
             raise TypeError(str(error)) from error
 
 
+keep_state(RunRecord)
 Mark = RunRecord
 """The name of this class in version 0.3, kept so that old pickles of a `Job` still load."""
 

@@ -1,4 +1,4 @@
-"""Pickles of results by version 0.1.0."""
+"""Pickles of results by earlier releases."""
 
 import base64
 import json
@@ -7,11 +7,17 @@ from pathlib import Path
 
 import pytest
 
-PICKLES = json.loads(Path(__file__).with_name("pickles_of_0.1.0.json").read_text())
+PICKLES = {
+    f"{name}-{release}": text
+    for release in ("0.1.0", "0.3.0")
+    for name, text in json.loads(
+        Path(__file__).with_name(f"pickles_of_{release}.json").read_text()
+    ).items()
+}
 
 
 @pytest.mark.parametrize("name", PICKLES)
-def test_pickles_of_the_first_release_can_be_read(name):
+def test_pickles_of_earlier_releases_can_be_read(name):
     value = pickle.loads(base64.b64decode(PICKLES[name]))
 
     assert repr(value)
