@@ -25,7 +25,10 @@ __all__ = [
 Mode = Literal["off", "dry-run", "on"]
 RANGED_VERBS = ("read", "write", "lock", "see")
 VERBS = (*RANGED_VERBS, "operate", "admin")
-_FORMS = "'VERB PREFIX/', 'VERB PREFIX*', 'VERB KEY' or 'VERB from START to END'"
+_FORMS = (
+    "'VERB PREFIX/', 'VERB PREFIX*', 'VERB KEY' or 'VERB from START to END' as one quoted "
+    "argument, for example 'read,write item/'"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ class Grant:
             verb: The verb.
             prefix: The prefix. The empty prefix matches all names.
         """
-        return cls(verb, prefix, _prefix_end(prefix))
+        return cls(verb, prefix, prefix_end(prefix))
 
     @classmethod
     def parse(cls, text: str) -> list[Self]:
@@ -101,7 +104,7 @@ class Grant:
             return verb
         if end == start + b"\0":
             return f"{verb} {'key ' if start.endswith(b'/') or b'*' in start else ''}{_word(start)}"
-        if end == _prefix_end(start):
+        if end == prefix_end(start):
             if b"*" in start:
                 return f"{verb} prefix {_word(start)}"
             return f"{verb} {_word(start) if start else ''}*"
@@ -119,7 +122,7 @@ def _bounds_of(words: list[bytes]) -> tuple[bytes, bytes | None] | None:
         case [b"key", key] if key:
             return key, key + b"\0"
         case [b"prefix", prefix]:
-            return prefix, _prefix_end(prefix)
+            return prefix, prefix_end(prefix)
         case [b"from", start]:
             return start, None
         case [b"from", start, b"to", end]:
@@ -127,7 +130,8 @@ def _bounds_of(words: list[bytes]) -> tuple[bytes, bytes | None] | None:
     return None
 
 
-def _prefix_end(prefix: bytes) -> bytes | None:
+def prefix_end(prefix: bytes) -> bytes | None:
+    """Return the first name after all names with a prefix, or None if there is no such name."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 

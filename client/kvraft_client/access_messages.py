@@ -51,6 +51,7 @@ def role_from(message: access_pb2.AccessRole) -> Role:
 
 
 def time_from(unix_ms: int) -> datetime | None:
+    """Convert a Unix time in milliseconds, where 0 means unknown."""
     return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=unix_ms) if unix_ms else None
 
 

@@ -3,14 +3,13 @@
 import re
 from collections.abc import Iterable
 from dataclasses import replace
-from datetime import UTC, datetime
 from typing import Any, Literal, Protocol, assert_never, cast
 
 import grpc
 from google.protobuf.message import DecodeError
 
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
-from kvraft_client.access_messages import MODES
+from kvraft_client.access_messages import MODES, time_from
 from kvraft_client.answers import (
     Applied,
     DeleteResult,
@@ -408,11 +407,6 @@ def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
         time_from(message.time_ms),
         message.user or None,
     )
-
-
-def time_from(unix_ms: int) -> datetime | None:
-    """Convert a Unix time in milliseconds, where 0 means unknown."""
-    return datetime.fromtimestamp(unix_ms / 1000, UTC) if unix_ms else None
 
 
 def fate_from(message: session_pb2.ResolveResponse) -> Fate:

@@ -111,8 +111,8 @@ class Denial(NamedTuple):
 NO_CREDENTIAL = Denial(
     Refused(
         Reason.UNAUTHENTICATED,
-        "the request has no valid credential, but access control is on; send a token or a client"
-        " certificate",
+        "the request has no valid credential, which access control requires; send a token or a"
+        " client certificate",
     )
 )
 INVALID_CREDENTIAL = Denial(

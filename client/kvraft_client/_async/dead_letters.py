@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 
 from kvraft.v1 import backlog_pb2
 from kvraft_client._async.caller import Caller
+from kvraft_client.access import prefix_end
 from kvraft_client.answers import DeadLetter
 from kvraft_client.requests import Data, as_prefix, as_range
 from kvraft_client.rpc import LIST_DEAD_LETTERS
@@ -25,9 +26,7 @@ class DeadLetterMethods:
             timeout: Time limit in seconds for each page.
         """
         start = as_prefix(prefix)
-        stem = start.rstrip(b"\xff")
-        end = stem[:-1] + bytes([stem[-1] + 1]) if stem else None
-        request = backlog_pb2.ListDeadLettersRequest(ranges=[as_range(start, end)])
+        request = backlog_pb2.ListDeadLettersRequest(ranges=[as_range(start, prefix_end(start))])
         while True:
             page = (await self._caller.call(LIST_DEAD_LETTERS, request, timeout=timeout)).result
             for each in page.letters:

@@ -4,8 +4,9 @@
 
 from kvraft.v1 import watch_pb2
 from kvraft_client._sync.caller import Caller
+from kvraft_client.access_messages import time_from
 from kvraft_client.answers import History
-from kvraft_client.replies import event_from, time_from
+from kvraft_client.replies import event_from
 from kvraft_client.requests import Data, as_key, as_limit, as_range
 from kvraft_client.rpc import HISTORY
 

@@ -149,6 +149,8 @@ def _new_file(path: Path | None) -> Iterator[TextIO | None]:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         text = f"error: no token was created, because {path} cannot be created: {error.strerror}"
+        if isinstance(error, FileExistsError):
+            text += "; to replace a token file, use a new name, and then rename the file"
         raise failure(text) from error
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as opened:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.exit_status import CREDENTIAL_ADVICE, failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import output_width, print_json, print_table
 from kvraft.cli.ui.reachability import absence_of
@@ -83,7 +83,7 @@ def _other_endpoints(settings: Settings, nodes: Sequence[NodeStatus]) -> list[st
 def require_answer(nodes: Sequence[NodeStatus]) -> None:
     if all(node.error is not None for node in nodes):
         if denied := next((node.error for node in nodes if node.access_denied), None):
-            raise failure(f"error: {denied} (set $KVRAFT_TOKEN, or give --token-file or --user)")
+            raise failure(f"error: {denied} ({CREDENTIAL_ADVICE})")
         absence = absence_of(",".join(node.endpoint for node in nodes))
         raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
 

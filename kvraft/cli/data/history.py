@@ -47,6 +47,8 @@ def history(settings: Settings, key: Key, *, limit: Limit = 100) -> None:
         print_table(("revision", "time", "user", "change", "value"), map(_row, found.events))
     else:
         note(f"the history has no change of the key {key!r}")
+        if key.endswith(("/", "*")):
+            note("the argument is treated as a single key; the console shows a prefix's changes")
     _note_end(found)
 
 

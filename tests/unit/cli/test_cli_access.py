@@ -95,6 +95,21 @@ def test_a_password_comes_from_stdin_a_file_or_a_prompt(node, tmp_path, monkeypa
 
 
 @pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("get a", "set $KVRAFT_TOKEN, or give --token-file or --user"),
+        ("role grant shop read a/", "as one quoted argument"),
+        ("role grant shop 'read, write a/'", "'read,write item/'"),
+        ("token create root --file used", "use a new name, and then rename the file"),
+    ],
+)
+@pytest.mark.usefixtures("node")
+def test_an_ordinary_mistake_is_answered_with_advice(tmp_path, line, advice):
+    (tmp_path / "used").touch()
+    assert advice in run(line, 1, KVRAFT_TOKEN="").stderr
+
+
+@pytest.mark.parametrize(
     "line",
     [
         "get a --token={}",
@@ -118,6 +133,8 @@ def test_from_dry_run_to_on_and_off(node):
     assert "write bank/1" in run("access refused").stdout
     (refusal,) = as_json("access refused")["refusals"]
     assert (refusal["user"], refusal["count"]) == ("shop", 1)
+    run("get bank/1", KVRAFT_TOKEN="")
+    assert "control is on" not in str(as_json("access refused"))
     assert "obstacle: this caller would lock" in run("access status", KVRAFT_TOKEN=shop).stdout
     run("access on", 1, KVRAFT_TOKEN=shop)
 

@@ -35,6 +35,7 @@ def test_history_shows_the_changes_of_one_key_newest_first(kv):
     assert (found["more"], found["oldest_revision"]) == (False, 2)
     assert "raise --limit" in run("history", "price", "--limit", "2")
     assert "no change of the key 'absent'" in run("history", "absent")
+    assert "single key" in run("history", "prices/")
 
 
 def test_an_event_shows_its_time_and_user_only_if_it_has_them(kv):
