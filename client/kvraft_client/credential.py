@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from kvraft_client.arguments import as_switch
+from kvraft_client.arguments import SWITCH_WORDS
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.port_check import host_and_port
 
@@ -24,7 +24,6 @@ CLEARTEXT_VARIABLE = "KVRAFT_ALLOW_CLEARTEXT"
 SECRET_BYTES = 4_096
 """Maximum size of a token, a password, or a file that contains either."""
 _TOKEN = re.compile(r"[!-~]+")
-_SWITCHES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,13 +130,15 @@ def _one_of(arguments: dict[str, File | None], *, has_defaults: bool) -> dict[st
     return given
 
 
-def _allows_cleartext(given: bool | None) -> bool:  # noqa: FBT001 - a setting's value
-    if given is not None:
-        return as_switch("allow_cleartext", given)
+def _allows_cleartext(given: object) -> bool:
+    if isinstance(given, bool):
+        return given
+    if given is not None:  # the string "false" must not count as consent
+        raise InvalidRequest(f"allow_cleartext must be True or False, not {given!r}")
     text = os.environ.get(CLEARTEXT_VARIABLE, "").strip().lower() or "false"
-    if text not in _SWITCHES:
+    if text not in SWITCH_WORDS:
         raise InvalidRequest(f"{CLEARTEXT_VARIABLE} must be true or false")
-    return _SWITCHES[text]
+    return SWITCH_WORDS[text]
 
 
 def read_secret(kind: str, file: File) -> str:

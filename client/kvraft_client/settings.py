@@ -15,6 +15,7 @@ from kvraft_client._sync.watching import Watch
 from kvraft_client._telemetry import mark_as_background
 from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Event
+from kvraft_client.arguments import SWITCH_WORDS
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.environment import boot_time
 from kvraft_client.errors import (
@@ -43,9 +44,6 @@ STALL_S = 5.0
 """A watch thread that has not run for this long counts as stalled."""
 POLL_S = 1.0
 """Maximum age of the cached values in a uWSGI master process, which polls instead of watching."""
-_SWITCHES = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(
-    ("false", "no", "off", "0"), False
-)
 _REQUIRED: Any = object()
 
 Default = TypeVar("Default")
@@ -525,7 +523,7 @@ class _WatchedCopy(_Copy):
 
 
 def _as_bool(text: str) -> bool:
-    return _SWITCHES[text.strip().lower()]
+    return SWITCH_WORDS[text.strip().lower()]
 
 
 def _as_float(text: str) -> float:

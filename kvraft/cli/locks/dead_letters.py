@@ -31,7 +31,8 @@ def list_letters(
 ) -> None:
     """List the items that have used all their attempts, with their last errors.
 
-    `-o json` prints {"dead_letters": [...]}.
+    Without QUEUE, a user needs the right to read all keys. `-o json` prints
+    {"dead_letters": [...]}.
     """
     with settings.client() as kv:
         found = list(kv.dead_letters("" if queue is None else f"{queue}/"))

@@ -99,12 +99,15 @@ def test_no_secret_is_in_a_repr_an_error_or_a_log(node, token, caplog):
 
 @pytest.mark.parametrize("given", [{"token": SECRET}, {"user": "a", "password": SECRET}])
 def test_clear_text_beyond_loopback_needs_consent(given, monkeypatch):
+    given = {**given, "network": lambda *_: pytest.fail("dialled")}
+    with pytest.raises(InvalidRequest, match="allow_cleartext must be True or False"):
+        Client(ELSEWHERE, allow_cleartext="false", **given)
     with pytest.raises(InvalidRequest, match=f"clear text, because the connection to {ELSEWHERE}"):
         Client(f"127.0.0.1:1,{ELSEWHERE}", **given)
 
     Client("localhost:1,[::1]:1,127.0.0.9:1", **given).close()
     Client(ELSEWHERE, allow_cleartext=True, **given).close()
-    monkeypatch.setenv("KVRAFT_ALLOW_CLEARTEXT", "true")
+    monkeypatch.setenv("KVRAFT_ALLOW_CLEARTEXT", "on")
     Client(ELSEWHERE, **given).close()
 
 
