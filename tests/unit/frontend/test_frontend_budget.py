@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import tracemalloc
+import weakref
 from contextlib import contextmanager
 
 import pytest
@@ -353,3 +354,20 @@ async def test_the_results_that_a_follower_holds_for_a_pipeline_are_charged(lead
             client.send(h2.data(1, h2.message(batch)))
             await settled(served, client)
         assert (served.budget.evictions > 0) == evictions
+
+
+async def test_a_cancelled_call_is_freed_without_the_garbage_collector():
+    """The traceback of its task holds the unsent response, which the budget no longer counts."""
+    async with serving() as served:
+        client = await served.connect()
+        client.send(h2.call(1, "WatchService/Watch", WATCH))
+        await eventually(lambda: served.router.tasks)
+        await client.round_trip()
+        (task,) = map(weakref.ref, served.router.tasks)
+        gc.disable()
+        try:
+            client.send(h2.reset(1))
+            await eventually(lambda: not served.router.tasks)
+            assert task() is None
+        finally:
+            gc.enable()

@@ -254,8 +254,11 @@ class _TaskCall(_Call):
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._task is not None:
-            self._task.cancel()
+        # A cancelled task keeps its traceback, and so this call and its unsent response. A
+        # reference from the call to the task would keep both until the next garbage collection.
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
         if self._is_started and self._method.streams_requests:
             self._requests.clear()
 
