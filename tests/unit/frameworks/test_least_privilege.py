@@ -1,6 +1,7 @@
 """Each integration works with exactly the grants that its refusal names, and with none fewer."""
 
 import asyncio
+import gc
 import re
 import shlex
 import threading
@@ -28,6 +29,11 @@ def node(closed_node, monkeypatch):  # noqa: F811 - the fixture
 
 def named_grants(text):
     return shlex.split(re.search(r'needs the grants ((?:"[^"]+" ?)+)', text)[1])
+
+
+def client_log(caplog):
+    """Return the client's own messages, without asyncio's reports on tasks of earlier tests."""
+    return "\n".join(each.getMessage() for each in caplog.records if each.name == "kvraft_client")
 
 
 def decorated():
@@ -95,6 +101,8 @@ def test_a_call_needs_exactly_the_grants_that_its_refusal_names(node, use, grant
             use()
         assert named_grants(str(caught.value)) == grants
         shared.close()
+    del caught
+    gc.collect()  # asyncio reports the tasks of closed loops now, and not during a later test
 
     node.admin.access.set_role("app", grants)
     before = node.refusals()
@@ -114,13 +122,13 @@ def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
     scheduler.add_job(ran.set, "interval", seconds=1, id="poll", misfire_grace_time=None)
     scheduler.start()
     try:
-        until(lambda: "needs the grants" in caplog.text)
+        until(lambda: "needs the grants" in client_log(caplog))
         assert not ran.is_set()
-        node.admin.access.set_role("app", named_grants(caplog.text))
+        node.admin.access.set_role("app", named_grants(client_log(caplog)))
         assert ran.wait(60)
     finally:
         scheduler.shutdown()
-    assert "could not record" not in caplog.text
+    assert "could not record" not in client_log(caplog)
 
 
 @pytest.mark.slow
@@ -133,7 +141,7 @@ def test_celery_beat_sends_once_it_has_the_grants_in_its_warning(node, caplog):
     app.now = lambda: now
     app.conf.update(beat_schedule={"poll": {"task": "poll", "schedule": 60.0}}, result_expires=None)
     beat = Scheduler(app)
-    node.admin.access.set_role("app", named_grants(caplog.text))
+    node.admin.access.set_role("app", named_grants(client_log(caplog)))
     before = node.refusals()
     beat.tick()
     now += timedelta(seconds=61)
