@@ -47,7 +47,8 @@ echo "== one cluster with the first and the last Python"
 grep -oE '"[A-Za-z-]+>=[0-9.b]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/versions/oldest.txt
 check "$first" oldest -c build/versions/oldest.txt
 echo "== the schedulers beside the oldest APScheduler and Celery"
-"$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider tests/frameworks/test_schedulers_beside_the_originals.py
+KVRAFT_TEST_HISTORIES=160 "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider \
+    tests/frameworks/test_schedulers_beside_the_originals.py
 echo "== the spans and histograms with the oldest OpenTelemetry"
 "$environment/bin/python" -m pip install -q --disable-pip-version-check -c build/versions/oldest.txt opentelemetry-sdk
 "$environment/bin/python" -m pytest -q -p no:cacheprovider tests/frameworks/test_opentelemetry.py

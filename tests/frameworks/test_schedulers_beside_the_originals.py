@@ -1,12 +1,13 @@
-"""The differential tests of the schedulers, with 500 seeds for each framework."""
+"""The differential tests of the schedulers, by default with 500 seeds for each framework."""
 
 import logging
+import os
 
 import apscheduler_differential
 import beat_differential
 import pytest
 
-SEEDS, GROUP = 500, 20
+SEEDS, GROUP = int(os.environ.get("KVRAFT_TEST_HISTORIES", "500")), 20
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, GROUP))
