@@ -8,6 +8,7 @@ import re
 import shlex
 import signal
 import subprocess
+from functools import cache
 from typing import NamedTuple
 
 import pytest
@@ -319,27 +320,31 @@ def transcript(etcdctl, cluster, folder, script):
 
 
 @pytest.fixture(scope="module")
-def transcripts(request, etcdctl, new_cluster, tmp_path_factory):
-    """The results of the script with the parameter's name, on etcd and on kvraft."""
-    script, found = SCRIPTS[request.param], []
-    for store in ("etcd", "kvraft"):
-        with new_cluster(store) as cluster:
-            found.append(transcript(etcdctl, cluster, tmp_path_factory.mktemp("etcdctl"), script))
-    return script, *found
+def transcripts(etcdctl, new_cluster, tmp_path_factory):
+    """Return a function that runs a script once on etcd and on kvraft, and returns the results."""
+
+    @cache
+    def run(name):
+        script, found = SCRIPTS[name], []
+        for store in ("etcd", "kvraft"):
+            with new_cluster(store) as cluster:
+                folder = tmp_path_factory.mktemp("etcdctl")
+                found.append(transcript(etcdctl, cluster, folder, script))
+        return script, *found
+
+    return run
 
 
 @pytest.mark.parametrize(
-    ("transcripts", "step"),
+    ("name", "step"),
     [
         pytest.param(name, step, id=f"{name}: {command.line}")
         for name, script in SCRIPTS.items()
         for step, command in enumerate(script)
     ],
-    indirect=["transcripts"],
-    scope="module",
 )
-def test_the_output_and_the_exit_status_are_those_for_etcd(transcripts, step):
-    command, expected, actual = (each[step] for each in transcripts)
+def test_the_output_and_the_exit_status_are_those_for_etcd(transcripts, name, step):
+    command, expected, actual = (each[step] for each in transcripts(name))
 
     assert expected[0] == command.status or command.stop_after, expected
     assert actual == expected

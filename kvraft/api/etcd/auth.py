@@ -4,6 +4,7 @@ etcd's role `root` confers ADMIN, and enabling authentication switches access co
 user's name also becomes its certificate name, because etcd identifies users by the common name.
 """
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import VERBS, grants_on, permissions_of
 from kvraft.api.etcd.results import result_of
 from kvraft.api.logins import Logins
+from kvraft.api.members import RETRY_FOR_S, RETRY_INTERVAL_S
 from kvraft.api.needs import ADMIN
 from kvraft.core.access import BUILT_IN_ROLES, Access
 from kvraft.core.access_commands import (
@@ -93,12 +95,25 @@ class AuthService:
         if (await self._access(context)).mode is Mode.ON:
             return self._with_header(pb.AuthEnableResponse())
         try:
-            command = SetAccess(Mode.ON, for_root=True)
-            return await self._apply(context, command, pb.AuthEnableResponse())
+            return await self._enable(context)
         except CallError as error:
             if (wording := _OF_ENABLING.get(error.reason)) is None:
                 raise
             raise EtcdError(wording, error.reason) from None
+
+    async def _enable(self, context: RequestContext) -> Any:
+        """Switch access control on. Directly after a start, wait for the members' first reports on
+        their peer ports, because etcd's clients do not retry.
+        """
+        command = SetAccess(Mode.ON, for_root=True)
+        for _ in range(round(RETRY_FOR_S / RETRY_INTERVAL_S)):
+            try:
+                return await self._apply(context, command, pb.AuthEnableResponse())
+            except CallError as error:
+                if error.reason is not Reason.MEMBER_SILENT:
+                    raise
+            await asyncio.sleep(RETRY_INTERVAL_S)
+        return await self._apply(context, command, pb.AuthEnableResponse())
 
     async def AuthDisable(self, _request: object, context: RequestContext) -> Any:
         if (await self._access(context)).mode is Mode.OFF:

@@ -24,10 +24,11 @@ from kvraft.core.access_commands import (
     SetAccess,
     token_digest,
 )
-from kvraft.core.commands import As
+from kvraft.core.commands import As, Outcome, Reason
 from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.frontends.http.etcd import PATHS
 from kvraft.node.in_memory import MemoryNode
+from kvraft.replica.outcomes import Denied
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
 
@@ -399,3 +400,16 @@ async def test_a_change_is_recorded_although_its_client_has_left(store, lines):
 
     await until(lambda: lines)
     assert lines.of("change", "name", "outcome") == [("r", "OK")]
+
+
+async def test_enabling_waits_for_the_first_reports_of_the_members(store, monkeypatch):
+    await store.add_users()
+    silent = [Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "n2 has not reported")] * 3
+    plain = store.node.submit
+
+    def submit(command, deadline, done):
+        return done(silent.pop()) if silent else plain(command, deadline, done)
+
+    monkeypatch.setattr(store.node, "submit", submit)
+    await store.do("auth/enable")
+    assert (silent, store.node.machine.access.mode) == ([], Mode.ON)
