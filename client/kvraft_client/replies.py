@@ -23,6 +23,7 @@ from kvraft_client.answers import (
     Reply,
     TxnResult,
     UpdateResult,
+    dated_event,
 )
 from kvraft_client.errors import ConditionFailed
 from kvraft_client.lock_values import (
@@ -398,15 +399,14 @@ _CAUSES = {
 def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
     previous = entry_from(message.previous, cluster_id) if message.HasField("previous") else None
     entry = entry_from(message.entry, cluster_id)
-    return Event(
+    values = (
         "delete" if message.type == watch_pb2.EVENT_TYPE_DELETE else "put",
         entry.key,
         entry,
         previous,
-        _CAUSES.get(message.cause, "request"),  # type: ignore[arg-type]
-        time_from(message.time_ms),
-        message.user or None,
+        _CAUSES.get(message.cause, "request"),
     )
+    return dated_event(values, time_from(message.time_ms), message.user or None)
 
 
 def fate_from(message: session_pb2.ResolveResponse) -> Fate:

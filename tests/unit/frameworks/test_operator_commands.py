@@ -2,7 +2,8 @@
 
 import json
 from contextlib import closing
-from dataclasses import replace
+from copy import copy
+from dataclasses import fields, replace
 from datetime import UTC, datetime
 
 import pytest
@@ -11,6 +12,7 @@ from web_apps import Wsgi
 
 from kvraft.cli.app import app
 from kvraft.cli.data.watch import event_json, event_line
+from kvraft_client.answers import dated_event
 from kvraft_client.idempotency import wsgi
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.recipes import Queue
@@ -40,12 +42,14 @@ def test_history_shows_the_changes_of_one_key_newest_first(kv):
 
 def test_an_event_shows_its_time_and_user_only_if_it_has_them(kv):
     kv.put("price", "1")
-    old = replace(kv.history("price").events[0], time=None)
-    new = replace(old, time=datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC), user="alice")
+    old, time = replace(kv.history("price").events[0]), datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    values = tuple(getattr(old, each.name) for each in fields(old))
+    new, anonymous = dated_event(values, time, "alice"), dated_event(values, time, None)
 
-    assert event_line(old) == event_line(replace(new, user=None)) == f"{old.revision} put price 1"
+    assert event_line(old) == event_line(anonymous) == f"{old.revision} put price 1"
     assert event_line(new) == f"{old.revision} put price 1 [2026-01-02T03:04:05+00:00 by alice]"
     assert (event_json(old)["time"], event_json(old)["user"]) == (None, None)
+    assert (len(values), new, copy(new).user) == (5, old, "alice")
     assert event_json(new)["time"] == "2026-01-02T03:04:05.000+00:00"
 
 
