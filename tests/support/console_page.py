@@ -24,7 +24,7 @@ class Console:
         self.page, self.node = page, cluster.nodes[0]
 
     def open(self, fragment, node=None):
-        """Load the page anew: only the address before the fragment decides that."""
+        """Reload the page, because a change of the URL fragment alone causes no reload."""
         self.node = node or self.node
         self.page.tell(DISCARD_DRAFTS)
         self.page.visit(f"http://{self.node.http}/?{next(OPENINGS)}#{fragment}")

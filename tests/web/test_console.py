@@ -398,7 +398,7 @@ def test_changes_go_on_without_a_gap(console, kv):
 
 
 def test_a_page_of_another_cluster_changes_nothing(console, kv):
-    """Revisions of a cluster that was set up anew would fit by chance."""
+    """The revisions of a recreated cluster could match by coincidence."""
     kv.put("anew/key", "old")
     console.open("keys?prefix=anew/&key=anew/key")
     console.click("Edit")
@@ -544,7 +544,7 @@ def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster
 
 
 def tell_members(console, voters, learners="", down="", **more):
-    """Let the page hear from n1 of other members, without loading it anew."""
+    """Let the page hear from n1 of other members, without a reload."""
     names = sorted({*voters.split(), *learners.split()})
     status = {
         "header": {"node": "n1"}, "role": "ROLE_LEADER", "leader": "n1", "quorumReachable": True,

@@ -1,4 +1,4 @@
-"""The reference model of quotas. It measures their use anew whenever a command needs it."""
+"""The reference model of quotas. It recomputes their usage whenever a command needs it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
