@@ -53,7 +53,7 @@ class Gatekeeper:
     ) -> None:
         """`recovery` is the token that makes its bearer an administrator at this node."""
         self.node, self.recovery = node, recovery
-        self.refusals = Refusals(lambda: (node.machine.access.mode, node.mode_changes))
+        self.refusals = Refusals(lambda: node.mode_index)
         self.audit = audit or Audit()
         self.refusals.listeners.append(self.audit.on_refusal)
         self._reported: tuple[float, Need | None] = (-inf, None)
@@ -134,16 +134,21 @@ class Gatekeeper:
         """Return what the replica needs to check an open stream again."""
         return Permit(context.credential, partial(self.report, context))
 
-    def report(
-        self, context: RequestContext, denial: Denial, *, is_dry_run: bool | None = None
-    ) -> None:
-        """Record a refusal. By default, the present mode tells whether it is part of a dry run."""
-        caller, refused = context.credential.caller(self.node.machine.access), denial.refused
-        user = "" if caller is None else caller.user
-        is_served = self.mode is not Mode.ON if is_dry_run is None else is_dry_run
+    def report(self, context: RequestContext, denial: Denial, answer: Answer | None = None) -> None:
+        """Record a refusal by this node's present state, or the refusal of a command in `answer`.
+
+        A follower can receive the answer before it has applied the mode that the command met.
+        """
+        machine, refused = self.node.machine, denial.refused
+        user = (context.credential.caller(machine.access) or ANONYMOUS).user
+        if answer is None:
+            is_dry_run, index = self.mode is not Mode.ON, machine.index
+        else:
+            assert answer.denial is not None, "only a denied command is reported"
+            is_dry_run, index = answer.result != answer.denial.refused, answer.index
         where = (context.caller, context.method)
         self.refusals.add(
-            Refusal(user, *where, refused.reason, refused.message, denial.need, is_served)
+            Refusal(user, *where, refused.reason, refused.message, denial.need, is_dry_run, index)
         )
 
     def recovering(self, address: str) -> Credential:
@@ -184,7 +189,6 @@ class Submission:
 
     __slots__ = (
         "_attempts",
-        "_caller",
         "_command",
         "_context",
         "_deadline",
@@ -209,7 +213,6 @@ class Submission:
         self._command, self._deadline, self._done = command, deadline, done
         self._pending: Cancellable | None = None
         self._is_cancelled = self._is_current = False
-        self._caller: Caller | None = None
         self._failure: Denied | None = None
         self._attempt()
 
@@ -223,7 +226,7 @@ class Submission:
         node, credential, command = self._keeper.node, self._context.credential, self._command
         machine = node.machine
         access = machine.access
-        self._caller = caller = credential.caller(access)
+        caller = credential.caller(access)
         rights = None if caller is None else access.rights(caller)
         if rights is not None and not (
             rights.expires_unix_ms and rights.expires_unix_ms <= node.unix_ms()
@@ -268,12 +271,12 @@ class Submission:
             if is_refused and not self._is_current:  # the command has left no trace
                 self._catch_up()
                 return
-            if is_refused and self._caller is None and self._failure is not None:
-                self._done(unverified(self._failure))  # the leader has not seen the credential
+            if is_refused and self._failure is not None:  # this node may have named a stale caller
+                self._done(unverified(self._failure))
                 return
             if denial == NO_CREDENTIAL:
                 denial = context.credential.rejection(keeper.node.machine.access)
-        keeper.report(context, denial, is_dry_run=not is_refused)
+        keeper.report(context, denial, outcome)
         is_about_access = denial.refused.reason is not Reason.SESSION_EXPIRED
         self._done(
             denied_for(context, denial.refused) if is_refused and is_about_access else outcome

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kvraft.core.access_commands import Grant, Mode
+from kvraft.core.access_commands import Grant
 from kvraft.core.commands import Reason
 
 LISTED: Final = 1_000
@@ -30,6 +30,8 @@ class Refusal(NamedTuple):
     """The grant that would have helped, if any."""
     is_dry_run: bool
     """Whether the request was served nevertheless."""
+    index: int
+    """The log index of the state that has judged the request."""
 
 
 @dataclass(slots=True)
@@ -41,9 +43,9 @@ class ListedRefusal:
 class Refusals:
     """The refusals of one node."""
 
-    def __init__(self, mode: Callable[[], tuple[Mode, int]]) -> None:
-        """`mode` returns the access mode, and how often the node has seen it change."""
-        self._mode, self._listed_in = mode, mode()
+    def __init__(self, mode_index: Callable[[], int]) -> None:
+        """`mode_index` returns the log index at which the access mode last changed."""
+        self._mode_index, self._listed_since = mode_index, mode_index()
         self.listeners: list[Callable[[Refusal], None]] = []
         """Functions that are called with each refusal, such as the audit log's."""
         self.totals = Counter({(reason, dry): 0 for reason in REASONS for dry in (False, True)})
@@ -81,5 +83,7 @@ class Refusals:
         row.latest, row.count = refusal, row.count + 1
 
     def _follow_mode(self) -> None:
-        if (mode := self._mode()) != self._listed_in:
-            self._listed_in, self._listed, self._per_user, self._dropped = mode, {}, Counter(), 0
+        if (since := self._mode_index()) != self._listed_since:
+            kept = {key: row for key, row in self._listed.items() if row.latest.index >= since}
+            self._listed_since, self._listed, self._dropped = since, kept, 0
+            self._per_user = Counter(client for client, _ in kept)

@@ -93,8 +93,8 @@ class Node(Protocol):
     timings: Timings
     applied_at: float
     """The time at which this node last applied a log entry, or at which it started."""
-    mode_changes: int
-    """How often the access mode has changed since this node started."""
+    mode_index: int
+    """The log index at which this node last saw the access mode change, or 0."""
 
     @property
     def overloaded(self) -> Denied | None:

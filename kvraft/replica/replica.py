@@ -235,7 +235,7 @@ class Replica:
         """
         self.name = name
         self.now = environment.now
-        self.mode_changes, self._mode = 0, Mode.OFF
+        self.mode_index, self._mode = 0, Mode.OFF
         self.is_peer_port_open = False
         """Whether other hosts can connect to the peer port without a node's certificate."""
         self.version = version
@@ -841,8 +841,7 @@ class Replica:
 
     def _follow_mode(self) -> None:
         if (mode := self.machine.access.mode) is not self._mode:
-            self._mode = mode
-            self.mode_changes += 1
+            self.mode_index, self._mode = self.machine.index, mode
 
     def _members_changed(self) -> None:
         machine, listed = self.machine, self.machine.configuration

@@ -139,12 +139,12 @@ def test_every_node_accepts_a_new_token_and_refuses_a_revoked_one_at_once(cluste
         lambda channel, it: KVStub(channel).Put(etcd_pb2.PutRequest(key=b"app/k"), **sent(it)),
     ]
     with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
+        for node in cluster.nodes:  # a node can name only a user that it has learned of
+            assert get(node, token, kv_pb2.GetRequest(key=b"app/k")) == "OK"
         admin.access.set_mode("dry-run")
-        for (
-            node
-        ) in cluster.nodes:  # the leader tells a follower which of its writes it would refuse
-            outside = kv_pb2.PutRequest(key=b"other/k")
-            assert code_of(node, lambda it: KVServiceStub(it).Put(outside, **sent(token))) == "OK"  # noqa: B023
+        outside = kv_pb2.PutRequest(key=b"other/k")
+        for node in cluster.nodes:  # the leader tells a follower which writes it would refuse
+            assert code_of(node, lambda it: KVServiceStub(it).Put(outside, **sent(token))) == "OK"
         found = admin.access.refusals().refusals
         assert sorted((it.node, it.user, it.missing.start, it.count) for it in found) == [
             (node.name, "app", b"other/k", 1) for node in cluster.nodes

@@ -79,7 +79,7 @@ class ScriptedNode:
         self.contention = Contention()
         self.timings = Timings(self.now)
         self.applied_at = self.now()
-        self.unix_ms, self.mode_changes = lambda: 0, 0
+        self.unix_ms, self.mode_index = lambda: 0, 0
 
     def form(self) -> None:
         """Make the node a member of a cluster of three."""

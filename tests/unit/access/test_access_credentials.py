@@ -25,6 +25,7 @@ from kvraft.core.access_commands import (
     AddUser,
     Grant,
     Mode,
+    RevokeToken,
     SetAccess,
     SetRole,
     Verb,
@@ -313,6 +314,18 @@ async def test_a_follower_that_cannot_learn_of_the_switch_does_not_call_a_token_
         assert not follower.refusals
 
 
+async def test_a_follower_that_cannot_learn_of_a_reissued_credential_does_not_call_it_wrong():
+    async with lagging(Mode.ON, NEW_TOKEN) as follower:
+        await follower.services.gatekeeper.catch_up()
+        known = follower.services.gatekeeper.caller(follower.context("new"))
+        for command in (RevokeToken(known.credential), NEW_TOKEN):
+            follower.node.upstream.submit(As(RECOVERY, command), inf, lambda _: None)
+        failure = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
+        follower.node.read_barrier = lambda _deadline, done, _reads=1: done(failure)
+        assert (await follower.call("in-process", KV + "Put", OWN, "new")).code == "UNAVAILABLE"
+        assert not follower.refusals
+
+
 async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefly():
     """No limit on bytes covers a write while it waits for the current rights."""
     async with closed_node() as closed:
@@ -341,6 +354,16 @@ async def test_a_follower_catches_up_for_an_etcd_progress_report_without_a_refus
 
 
 # -- The list of refusals
+
+
+async def test_a_follower_keeps_a_refusal_that_arrives_before_the_start_of_the_dry_run():
+    async with lagging(Mode.OFF, SetAccess(Mode.DRY_RUN)) as follower:
+        assert (await follower.call("in-process", KV + "Put", OWN, "reader")).code == "OK"
+        assert follower.node.machine.access.mode is Mode.OFF
+        await follower.services.gatekeeper.catch_up()
+        assert follower.node.machine.access.mode is Mode.DRY_RUN
+        (listed,), _ = follower.services.gatekeeper.refusals.listed()
+        assert (listed.latest.user, listed.count) == ("reader", 1)
 
 
 async def test_a_dry_run_lists_reads_and_writes_by_user_and_reason(monkeypatch):
