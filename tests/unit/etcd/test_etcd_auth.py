@@ -328,9 +328,11 @@ async def test_a_revocation_cancels_only_the_watches_that_have_lost_their_right(
     await store.do("auth/role/revoke", root, role="shop", **keys("b", "c"))
     for key in "bc":
         await store.do("kv/put", root, key=b64(key))
+    # A watch that loses its right drops its undelivered events, so read them before the deletion.
+    responses = [await stream.read() for _ in range(2)]
     await store.do("auth/user/delete", root, name="ann")
+    responses.append(await stream.read())
 
-    responses = [await stream.read() for _ in range(3)]
     assert [(it.watch_id, len(it.events), it.cancel_reason[-10:]) for it in responses] == [
         (lost, 0, DENIED[1][-10:]),
         (kept, 1, ""),
