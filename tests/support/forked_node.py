@@ -5,6 +5,7 @@ resources and the ignored signals that a new process would have. Only what Pytho
 with is the same for all.
 """
 
+import atexit
 import ctypes
 import gc
 import json
@@ -50,6 +51,7 @@ def _origin():
     with its:
         process = subprocess.Popen([sys.executable, __file__, "-" * ROOM], stdin=its)
     process.returncode = 0  # otherwise Popen would warn that it still runs
+    atexit.register(mine.close)
     return mine
 
 
