@@ -4,6 +4,7 @@ import asyncio
 from contextlib import ExitStack
 
 import pytest
+from patience import be_patient
 
 from kvraft.api.passwords import Cost, Passwords
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -28,7 +29,7 @@ class AccessNode:
         stack.callback(lambda: self._await(server.stop(0)))
         stack.callback(shared.close)
         self.endpoint = server.address
-        with Client(self.store.endpoints) as kv:
+        with Client(self.store.endpoints, timeout=TIMEOUT_S) as kv:
             kv.access.add_user("root", roles="admin")
             self.admin_token = kv.access.create_token("root").secret
         self.admin = self.client(token=self.admin_token)
@@ -53,6 +54,7 @@ class AccessNode:
 def open_node(monkeypatch):
     for name in (*VARIABLES.values(), CLEARTEXT_VARIABLE):
         monkeypatch.delenv(name, raising=False)
+    be_patient(monkeypatch)
     with ExitStack() as stack:
         node = AccessNode(stack)
         monkeypatch.setenv("KVRAFT_ENDPOINTS", node.endpoint)

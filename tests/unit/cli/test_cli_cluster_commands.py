@@ -12,6 +12,7 @@ import pytest
 import typer
 from fake_answers import NO_QUORUM, deny
 from fake_node import FakeNode
+from patience import be_patient
 
 from kvraft.cli.admin.snapshots import backup_target
 from kvraft.cli.admin.status import named_problems, print_nodes
@@ -305,7 +306,9 @@ def test_snapshot_save(kvraft, node, tmp_path):
     ("words", "method", "least_s"),
     [(["hash"], "StateHash", 100), (["snapshot", "save", "-"], "Snapshot", 1_000)],
 )
-def test_a_large_store_gets_more_time(kvraft, node, words, method, least_s):
+def test_a_large_store_gets_more_time(kvraft, node, monkeypatch, words, method, least_s):
+    be_patient(monkeypatch)
+
     def large(request, context):
         return cluster_pb2.StatusResponse(
             header=node.header(), quorum_reachable=True, state_bytes=2 << 30

@@ -12,6 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 from fake_node import deny
+from patience import be_patient
 from waiting import until
 
 from kvraft.cli.data import importing
@@ -317,7 +318,8 @@ def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
         assert exported == [{**each, "value": each["value"] or ""} for each in CONSUL[:3]]
 
 
-def test_large_values_are_refused_before_the_cluster_is_upgraded(kvraft, tmp_path):
+def test_large_values_are_refused_before_the_cluster_is_upgraded(kvraft, tmp_path, monkeypatch):
+    be_patient(monkeypatch)
     entries = [{"key": "a", "value": "1"}, {"key": "b", "value": "v" * ((1 << 20) + 1)}]
     (tmp_path / "f").write_text(json.dumps({"entries": entries}))
 

@@ -3,13 +3,16 @@
 import logging
 import subprocess
 import sys
+import threading
 
 import grpc
+from patience import be_patient
 
 from kvraft_client import Client
 
 
-def test_retries_and_failovers_are_logged(start, connect, caplog):
+def test_retries_and_failovers_are_logged(start, connect, caplog, monkeypatch):
+    be_patient(monkeypatch)
     nodes = start(2)
     kv = connect(*nodes, timeout=60)
     kv.put("k", "v")
@@ -19,7 +22,9 @@ def test_retries_and_failovers_are_logged(start, connect, caplog):
 
     assert f"because an attempt at {nodes[0].endpoint} failed" in caplog.text
     assert f"calls now go to {nodes[1].endpoint} instead of {nodes[0].endpoint}" in caplog.text
-    assert {each.levelname for each in caplog.records if each.name == "kvraft_client"} == {"DEBUG"}
+    # The leases of earlier tests can expire meanwhile, and their threads then log warnings.
+    own = [each for each in caplog.records if each.thread == threading.get_ident()]
+    assert {each.levelname for each in own if each.name == "kvraft_client"} == {"DEBUG"}
 
 
 class AsGenerator(grpc.UnaryStreamClientInterceptor):

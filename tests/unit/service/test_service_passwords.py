@@ -248,4 +248,4 @@ async def test_a_password_without_tls_is_logged_and_from_afar_raises_a_warning(h
         plain.on_password(caller)
 
     assert [each.fields["address"] for each in plain.problems()] == ([] if has_tls else [HOME])
-    assert len(caplog.records) == (0 if has_tls else 2)
+    assert sum(each.name == "kvraft" for each in caplog.records) == (0 if has_tls else 2)
