@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 import trustme
@@ -143,8 +144,7 @@ async def test_an_open_connection_does_not_outlive_the_right_to_it(tmp_path, mon
     context = client_of(old, own=False)
     quick = HttpLimits(stall_s=0.1)
     async with serving(quick, tls=certificates) as http:
-        # The certificate is issued after the node's start, which must not use up its lifetime.
-        end = datetime.now(UTC) + timedelta(seconds=3 if loss == "certificate" else 600)
+        end = datetime.now(UTC) + timedelta(seconds=600)
         old.issue_cert("client", not_after=end).configure_cert(context)
         host, _, number = http.address.rpartition(":")
         streams = [
@@ -165,6 +165,9 @@ async def test_an_open_connection_does_not_outlive_the_right_to_it(tmp_path, mon
                 certificates.refresh()
                 assert certificates.refresh()
                 await asyncio.sleep(0.05)
+        else:
+            later = Mock(wraps=client_listener.time, time=lambda: end.timestamp() + 1)
+            monkeypatch.setattr(client_listener, "time", later)
         assert await idle.read() == b""
         await watch.read()
         for _, writer in streams:
