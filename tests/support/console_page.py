@@ -43,8 +43,8 @@ class Console:
             f"[...document.querySelectorAll({json.dumps(f'{within} :is(button, a)')})].find("
             f"(each) => !each.disabled && each.innerText.split(/\\n/)[0] === {json.dumps(text)})"
         )
-        self.page.until(f"!!{find}")
-        self.page.tell(f"{find}.click()")
+        # Find and click in one evaluation, because the page can redraw between two.
+        self.page.until(f"((found) => (found?.click(), !!found))({find})")
 
     def go(self, fragment):
         """Open another view without loading the page again."""

@@ -155,7 +155,7 @@ def test_who_changed_this_key_and_restoring_it(console, visit, cluster, tokens, 
     kv.put("orders/0-late", "")
     console.shows("0-late", selector=".names")
     console.go("keys")
-    console.fill("search", "U/TE")
+    console.fill("search", "EU/TE")
     console.page.until("document.querySelector('.names')?.innerText === 'prices/eu/tea'")
 
 
@@ -176,6 +176,8 @@ def test_watches_and_history_tell_the_same_time_and_user(cluster, tokens, kv):
 
 
 def test_which_runs_need_attention(console, visit, cluster, tokens, kv):
+    for prefix in ("kvraft/once/", "letters/"):  # a worker may have run the later tests first
+        kv.delete_prefix(prefix)
     crash(cluster, tokens, "POST /checkout", "a/1", caller="customer-17")
     crash(cluster, tokens, "refund", "2")
     bury(kv, "mail", "welcome")
