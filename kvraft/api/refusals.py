@@ -30,7 +30,7 @@ class Refusal(NamedTuple):
     """The grant that would have helped, if any."""
     is_dry_run: bool
     """Whether the request was served nevertheless."""
-    index: int
+    log_index: int
     """The log index of the state that has judged the request."""
 
 
@@ -84,6 +84,6 @@ class Refusals:
 
     def _follow_mode(self) -> None:
         if (since := self._mode_index()) != self._listed_since:
-            kept = {key: row for key, row in self._listed.items() if row.latest.index >= since}
+            kept = {key: row for key, row in self._listed.items() if row.latest.log_index >= since}
             self._listed_since, self._listed, self._dropped = since, kept, 0
             self._per_user = Counter(client for client, _ in kept)
