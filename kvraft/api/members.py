@@ -1,7 +1,7 @@
 """Adding, removing and replacing members. Any node accepts these calls, not only the leader."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Final
 
 from kvraft.api.calls import Calls
@@ -13,7 +13,7 @@ from kvraft.core.commands import Configure, Reason
 from kvraft.core.members import admitted
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
 
 RETRY_FOR_S: Final = 2.0
@@ -23,6 +23,26 @@ TRANSIENT: Final = frozenset(
     {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
 )
 """Errors that usually clear quickly: a concurrent change, a leader change, a lagging member."""
+
+
+class Retry:
+    """Paces the attempts of one call whose command the members may not be ready for."""
+
+    def __init__(
+        self, calls: Calls, context: RequestContext, reasons: Container[Reason], for_s: float
+    ) -> None:
+        """Errors with one of the `reasons` are retried for `for_s`, within the call's deadline."""
+        self._now, self._reasons = calls.gateway.now, reasons
+        deadline = context.deadline(calls.limits)
+        self._last_at = min(self._now() + for_s, deadline - 2 * RETRY_INTERVAL_S)
+
+    async def wait_after(self, answer: Answer | Denied) -> bool:
+        """Return False if an answer is final. Otherwise wait for the next attempt's time."""
+        is_transient = isinstance(answer, Denied) and answer.reason in self._reasons
+        if not is_transient or self._now() >= self._last_at:
+            return False
+        await asyncio.sleep(RETRY_INTERVAL_S)
+        return True
 
 
 def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> dict[str, str]:
@@ -57,20 +77,15 @@ async def reconfigure(
     calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
     """Propose the membership that `change` derives from the current one, or raise CallError."""
-    gateway = calls.gateway
-    last_at = min(
-        gateway.now() + RETRY_FOR_S, context.deadline(calls.limits) - 2 * RETRY_INTERVAL_S
-    )
+    retry = Retry(calls, context, TRANSIENT, RETRY_FOR_S)
     while True:
-        before = await gateway.view(context, lambda machine: admitted(machine.configuration))
+        before = await calls.gateway.view(context, lambda machine: admitted(machine.configuration))
         wanted = change(before)
         if isinstance(wanted, Refused):
             raise refused_error(wanted)
         if wanted == before:
             return
         answer = await calls.submit(context, wanted)
-        is_transient = isinstance(answer, Denied) and answer.reason in TRANSIENT
-        if not is_transient or gateway.now() >= last_at:
+        if not await retry.wait_after(answer):
             calls.result_of(kv_pb2.ResponseHeader(), answer, MemberResult)
             return
-        await asyncio.sleep(RETRY_INTERVAL_S)

@@ -4,7 +4,6 @@ etcd's role `root` confers ADMIN, and enabling authentication switches access co
 user's name also becomes its certificate name, because etcd identifies users by the common name.
 """
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -24,7 +23,7 @@ from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import VERBS, grants_on, permissions_of
 from kvraft.api.etcd.results import result_of
 from kvraft.api.logins import Logins
-from kvraft.api.members import RETRY_FOR_S, RETRY_INTERVAL_S
+from kvraft.api.members import Retry
 from kvraft.api.needs import ADMIN
 from kvraft.core.access import BUILT_IN_ROLES, Access
 from kvraft.core.access_commands import (
@@ -47,6 +46,8 @@ from kvraft.core.rights import Denial, Rights, lacks
 from kvraft.etcd import auth_pb2 as pb
 from kvraft.replica.credentials import Need
 
+FIRST_REPORTS_S: Final = 4.0
+"""Time for which `AuthEnable` waits for the members' reports, which they send once a second."""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
 NOT_ENABLED: Final = etcd_wording(_FAILED, "authentication is not enabled")
@@ -106,14 +107,12 @@ class AuthService:
         their peer ports, because etcd's clients do not retry.
         """
         command = SetAccess(Mode.ON, for_root=True)
-        for _ in range(round(RETRY_FOR_S / RETRY_INTERVAL_S)):
-            try:
-                return await self._apply(context, command, pb.AuthEnableResponse())
-            except CallError as error:
-                if error.reason is not Reason.MEMBER_SILENT:
-                    raise
-            await asyncio.sleep(RETRY_INTERVAL_S)
-        return await self._apply(context, command, pb.AuthEnableResponse())
+        retry = Retry(self._calls, context, {Reason.MEMBER_SILENT}, FIRST_REPORTS_S)
+        answer = await self._calls.submit(context, command)
+        while await retry.wait_after(answer):
+            answer = await self._calls.submit(context, command)
+        result_of(answer, AccessResult)
+        return self._with_header(pb.AuthEnableResponse())
 
     async def AuthDisable(self, _request: object, context: RequestContext) -> Any:
         if (await self._access(context)).mode is Mode.OFF:
