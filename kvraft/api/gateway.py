@@ -35,7 +35,7 @@ from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
-CATCH_UP_S = 0.25
+FRESH_STATE_WAIT_S = 0.25
 """Time for which a node waits to apply the latest writes before it reports its own state."""
 _OFF: Final = Mode.OFF
 
@@ -156,7 +156,7 @@ class Gateway:
         A follower learns of a commit some milliseconds after the client that wrote.
         """
         if self._node.quorum_reachable():
-            left = min(CATCH_UP_S, context.remaining(self.now()) or inf)
+            left = min(FRESH_STATE_WAIT_S, context.remaining(self.now()) or inf)
             brief = context._replace(received_at=self.now(), timeout=left)
             with suppress(CallError):
                 await self.view(brief, lambda _: None, need=PUBLIC)
