@@ -48,14 +48,12 @@ NO_USER: Final = etcd_wording(_FAILED, "user name not found")
 NO_ROLE: Final = etcd_wording(_FAILED, "role name not found")
 NO_USER_NAME: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "user name is empty")
 BAD_MANAGEMENT: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "invalid auth management")
-_TOO_LARGE: Final = _detailed(StatusCode.INVALID_ARGUMENT, "request is too large")
 _TOO_MANY: Final = _detailed(StatusCode.RESOURCE_EXHAUSTED, "too many requests")
 _DENIED: Final = _detailed(StatusCode.PERMISSION_DENIED, "permission denied")
 _UNSERVED: Final = (Reason.NO_QUORUM, Reason.NOT_LEADER, Reason.SHUTTING_DOWN)
 
 _BY_REASON: Final[Mapping[Reason, Wording]] = {
-    Reason.TOO_LARGE: _TOO_LARGE,
-    Reason.TOO_MANY_ENTRIES: _TOO_LARGE,
+    Reason.TOO_LARGE: _detailed(StatusCode.INVALID_ARGUMENT, "request is too large"),
     Reason.DUPLICATE_KEY: etcd_wording(
         StatusCode.INVALID_ARGUMENT, "duplicate key given in txn request"
     ),
