@@ -219,7 +219,8 @@ class _Draft:
         _refuse_built_in(name)
         grants = self._access.roles.get(name)
         if grants is None:
-            raise _RefusedError(Reason.ROLE_NOT_FOUND, f"role {name!a} does not exist")
+            message = f"role {name!a} does not exist; check the name, or create the role first"
+            raise _RefusedError(Reason.ROLE_NOT_FOUND, message)
         return grants
 
     def _set_role(self, command: SetRole) -> None:

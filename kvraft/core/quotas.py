@@ -82,9 +82,9 @@ class Quotas:
         for prefix, (keys, size, _) in self._growth(events).items():
             limit, used_keys, used_bytes, _ = self.by_prefix[prefix]
             if keys > 0 and limit.max_keys is not None and used_keys + keys > limit.max_keys:
-                return _exceeded(prefix, f"{limit.max_keys} keys")
+                return _exceeded(prefix, limit.max_keys, "key")
             if size > 0 and limit.max_bytes is not None and used_bytes + size > limit.max_bytes:
-                return _exceeded(prefix, f"{limit.max_bytes} bytes")
+                return _exceeded(prefix, limit.max_bytes, "byte")
         return None
 
     def account(self, events: Sequence[Event]) -> None:
@@ -121,9 +121,10 @@ def _too_many(why: str) -> Refused:
     return Refused(Reason.ACCESS_LIMIT, message)
 
 
-def _exceeded(prefix: bytes, limit: str) -> Refused:
+def _exceeded(prefix: bytes, limit: int, unit: str) -> Refused:
+    amount = f"{limit} {unit}{'' if limit == 1 else 's'}"
     message = (
-        f"the write would exceed the quota of {limit} on prefix {shown(prefix)}; delete keys, or"
+        f"the write would exceed the quota of {amount} on prefix {shown(prefix)}; delete keys, or"
         " ask an administrator to raise the quota"
     )
     return Refused(Reason.QUOTA_EXCEEDED, message)

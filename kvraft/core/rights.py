@@ -146,4 +146,6 @@ def described(grant: Grant) -> str:
         return f"{word} on {shown(start)}"
     if end == prefix_end(start):
         return f"{word} on prefix {shown(start)}"
+    if start <= _FIRST_NAME and end is not None:
+        return f"{word} on everything before {shown(end)}"
     return f"{word} from {shown(start)}" + (" on" if end is None else f" up to {shown(end)}")

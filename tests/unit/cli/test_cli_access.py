@@ -152,7 +152,7 @@ def test_from_dry_run_to_on_and_off(node):
 def test_quotas():
     run("quota set 'a/*' --keys 1 --bytes 1KiB")
     run("put a/1 1")
-    assert "quota of 1 keys" in run("put a/2 1", 1).stderr
+    assert "quota of 1 key on" in run("put a/2 1", 1).stderr
     (quota,) = as_json("quota list")["quotas"]
     assert (quota["prefix"], quota["used_keys"], quota["max_bytes"]) == ("a/", 1, 1_024)
     assert "a/*" in run("quota list").stdout

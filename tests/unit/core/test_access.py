@@ -96,6 +96,7 @@ def test_grants_in_words():
         "read from 'a' on",
         "read from 'a' up to 'c'",
     ]
+    assert described(Grant(READ, b"", b"item/")) == "read on everything before 'item/'"
 
 
 @pytest.mark.parametrize(
