@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kvraft.cli.data.batches import batches
 from kvraft.cli.data.exports import Export, ExportError, read
 from kvraft.cli.data.from_etcd import options as etcd
 from kvraft.cli.data.versions import is_below_version
@@ -29,8 +30,6 @@ if TYPE_CHECKING:
 
 OPERATIONS = 256
 """Maximum keys per transaction, which is the store's limit."""
-BYTES = 1 << 20
-"""Maximum bytes per transaction, below the 1.5 MiB request limit. A larger entry is sent alone."""
 PAGE = 1_000
 """Number of stored keys to read per request when the file is compared with the store."""
 SHOWN = 5
@@ -178,24 +177,13 @@ class Importer:
 
     def load(self, advance: Callable[[int, str], None]) -> None:
         """Write the keys in batched transactions, and report progress after each batch."""
-        for keys in self._chunks():
+        # Each key counts twice, because the condition repeats it.
+        sized = ((key, 2 * len(key) + len(self._values[key])) for key in self.writes)
+        for keys in batches(sized, OPERATIONS):
             self._write(keys)
             if self.is_refused:
                 return
             advance(len(keys), "loading")
-
-    def _chunks(self) -> Iterator[list[bytes]]:
-        chunk: list[bytes] = []
-        size = 0
-        for key in self.writes:
-            more = 2 * len(key) + len(self._values[key])  # the condition repeats each key
-            if chunk and (len(chunk) == OPERATIONS or size + more > BYTES):
-                yield chunk
-                chunk, size = [], 0
-            chunk.append(key)
-            size += more
-        if chunk:
-            yield chunk
 
     def _write(self, keys: Sequence[bytes]) -> None:
         """Write a batch of keys. If another client creates some first, retry without those keys."""

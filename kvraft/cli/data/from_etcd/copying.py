@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
+from kvraft.cli.data.batches import batches
 from kvraft.cli.data.from_etcd.comparison import Comparison, Keys
 from kvraft.cli.data.from_etcd.connection import ImportFailed
 from kvraft.cli.data.from_etcd.reading import Pair
@@ -10,8 +11,6 @@ from kvraft.etcd import kv_pb2
 
 OPERATIONS = 128
 """Maximum keys per transaction, which is the limit of etcd's API."""
-BYTES = 1 << 20
-"""Maximum bytes per transaction. A larger entry is sent alone."""
 
 
 class Copier:
@@ -48,24 +47,19 @@ class Copier:
             )
 
     def _batches(self, advance: Callable[[], None]) -> Iterator[list[Pair]]:
-        batch: list[Pair] = []
         queued: list[tuple[int, Pair]] = []
-        size = 0
-        for pair, kind in self._comparison.pairs(advance):
-            if not self._comparison.needs_write(kind):
-                continue
-            key, source, _ = pair
-            if source is not None and _is_in_queue(key, source.lease):
-                queued.append((source.create_revision, pair))
-                continue
-            more = 2 * len(key) + (0 if source is None else len(source.value))
-            if batch and (len(batch) == OPERATIONS or size + more > BYTES):
-                yield batch
-                batch, size = [], 0
-            batch.append(pair)
-            size += more
-        if batch:
-            yield batch
+
+        def sized() -> Iterator[tuple[Pair, int]]:
+            for pair, kind in self._comparison.pairs(advance):
+                if not self._comparison.needs_write(kind):
+                    continue
+                key, source, _ = pair
+                if source is not None and _is_in_queue(key, source.lease):
+                    queued.append((source.create_revision, pair))
+                else:
+                    yield pair, 2 * len(key) + (0 if source is None else len(source.value))
+
+        yield from batches(sized(), OPERATIONS)
         for _, pair in sorted(queued):
             yield [pair]
 
