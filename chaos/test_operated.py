@@ -10,6 +10,7 @@ import sys
 import operator_commands
 import pytest
 import trustme
+from closable import wait_until_closable
 
 from kvraft_chaos.cluster import KVRAFT
 from kvraft_chaos.machine import free_ports, wait_until
@@ -147,6 +148,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
 @pytest.mark.slow
 def test_a_closed_cluster_is_tested_with_a_password(operate, tmp_path):
     operated = operate()
+    wait_until_closable(operated.endpoints)
     (password := tmp_path / "password").write_text("secret")
     with operated.client(timeout=START_S) as kv:
         kv.access.add_user("root", roles="admin")

@@ -6,6 +6,7 @@ from itertools import count
 
 import grpc.aio
 import pytest
+from closable import wait_until_closable
 from processes import kill
 from waiting import until
 
@@ -27,6 +28,7 @@ LOCAL_GET = kv_pb2.GetRequest(key=b"app/k", consistency=kv_pb2.CONSISTENCY_SERIA
 
 def add_users(cluster):
     """Create an administrator and an application, and return their tokens."""
+    wait_until_closable(cluster.endpoints)
     with Client(cluster.endpoints, timeout=WAIT_S) as client:
         client.access.set_role("app", RIGHTS)
         for name in ("admin", "app"):
@@ -38,7 +40,7 @@ def sent(token):
     return {"metadata": (("authorization", token),) if token else (), "timeout": WAIT_S}
 
 
-def code_of(node, call):
+def code_now(node, call):
     """Return the status code of one call at one node, without the retries of a client."""
     with grpc.insecure_channel(node.endpoint) as channel:
         try:
@@ -48,8 +50,34 @@ def code_of(node, call):
     return "OK"
 
 
-def get(node, token, request=LOCAL_GET):
-    return code_of(node, lambda channel: KVServiceStub(channel).Get(request, **sent(token)))
+def code_of(node, call):
+    """Return a node's first verdict on a call. During an election, the node has none."""
+    return until(lambda: (code := code_now(node, call)) != "UNAVAILABLE" and code, WAIT_S)
+
+
+def get(node, token, request=LOCAL_GET, ask=code_of):
+    return ask(node, lambda channel: KVServiceStub(channel).Get(request, **sent(token)))
+
+
+def write_snapshot(node, token):
+    """Ask for a backup, which makes the node write a snapshot."""
+
+    def backup(channel):
+        stub = ClusterServiceStub(channel)
+        return list(stub.Snapshot(cluster_pb2.SnapshotRequest(), **sent(token)))
+
+    assert code_of(node, backup) == "OK"
+
+
+async def outlast_election(method, request, token):
+    """Call a method of kvraft's own API, which leaves it to the client to wait for a leader."""
+    while True:
+        try:
+            return await method(request, **sent(token))
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNAVAILABLE or "credential" in error.details():
+                raise
+        await asyncio.sleep(0.01)
 
 
 class Traffic:
@@ -65,8 +93,8 @@ class Traffic:
         assert (await self._client.get(entry.key)).mod_revision == entry.mod_revision
 
     async def unary(self):
-        await self._own.Put(kv_pb2.PutRequest(key=b"app/k"), **sent(self._token))
-        await self._own.Get(LOCAL_GET, **sent(self._token))
+        await outlast_election(self._own.Put, kv_pb2.PutRequest(key=b"app/k"), self._token)
+        await outlast_election(self._own.Get, LOCAL_GET, self._token)
 
     async def etcd(self):
         await self._etcd.Put(etcd_pb2.PutRequest(key=b"app/e", prev_kv=True), **sent(self._token))
@@ -106,9 +134,8 @@ async def test_a_cluster_under_traffic_goes_from_open_to_closed_without_a_failed
             loads.append(Traffic(node, client, channel, token))
         async with AsyncClient(cluster.endpoints, timeout=WAIT_S) as anonymous:
             old = await anonymous.leases.grant(600)
-        watch = WatchServiceStub(channel).Watch(
-            watch_pb2.WatchRequest(key=b"app/mode"), metadata=sent(token)["metadata"]
-        )
+        request = watch_pb2.WatchRequest(key=b"app/mode", start_revision=1)  # needs no leader
+        watch = WatchServiceStub(channel).Watch(request, metadata=sent(token)["metadata"])
         await watch.read()
         async with asyncio.TaskGroup() as group:
             for load in loads:
@@ -169,13 +196,8 @@ def test_the_cluster_stays_closed_after_a_restart_a_rejoin_and_a_loss_of_quorum(
     (tmp_path / "recovery").write_text(f"{recovery}\n")
     with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
         admin.access.set_mode("on")
-    for node in cluster.nodes:  # a backup makes the node write a snapshot
-        request = cluster_pb2.SnapshotRequest()
-
-        def backup(channel, request=request):
-            return list(ClusterServiceStub(channel).Snapshot(request, **sent(admin_token)))
-
-        assert code_of(node, backup) == "OK"
+    for node in cluster.nodes:
+        write_snapshot(node, admin_token)
     kill([first])
     local_cluster.start(cluster, ["--recovery-token-file", str(tmp_path / "recovery")])
     until(lambda: get(first, token, kv_pb2.GetRequest(key=b"app/k")) == "OK", WAIT_S)
@@ -184,14 +206,14 @@ def test_the_cluster_stays_closed_after_a_restart_a_rejoin_and_a_loss_of_quorum(
     until(lambda: get(third, token, kv_pb2.GetRequest(key=b"app/k")) == "OK", WAIT_S)
     assert [get(node, "") for node in cluster.nodes] == ["UNAUTHENTICATED"] * 3
     assert [get(node, recovery) for node in cluster.nodes] == ["OK", *["UNAUTHENTICATED"] * 2]
-    assert "uses the recovery token" in first.log.read_text()
+    until(lambda: "uses the recovery token" in first.log.read_text(), WAIT_S)
 
     kill([second, third])
 
-    until(lambda: get(first, token) == "UNAVAILABLE", WAIT_S)
+    until(lambda: get(first, token, ask=code_now) == "UNAVAILABLE", WAIT_S)
     status = cluster_pb2.StatusRequest()
-    assert code_of(first, lambda it: ClusterServiceStub(it).Status(status, **sent(token))) == "OK"
-    assert get(first, recovery) == "OK"
+    assert code_now(first, lambda it: ClusterServiceStub(it).Status(status, **sent(token))) == "OK"
+    assert get(first, recovery, ask=code_now) == "OK"
     logs = "".join(node.log.read_text() for node in cluster.nodes)
     assert not any(secret in logs for secret in (recovery, token, admin_token))
 
@@ -209,9 +231,13 @@ def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
     with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
 
         def all_see(*, is_open):
-            for each in cluster.nodes[:2]:
+            def sees(client):
+                found = client.access.status().obstacles
+                return "the peer port of n3 accepts" in str(found) if is_open else not found
+
+            for each in cluster.nodes:  # any of them may lead
                 with Client(each.endpoint, token=admin_token, timeout=WAIT_S) as client:
-                    until(lambda: bool(client.access.status().obstacles) is is_open, WAIT_S)
+                    until(lambda: sees(client), WAIT_S)
 
         restart(*exposed)
         all_see(is_open=True)
@@ -222,6 +248,7 @@ def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
         all_see(is_open=False)
         admin.access.set_mode("on")
         until(lambda: get(node, "") == "UNAUTHENTICATED", WAIT_S)
+        write_snapshot(node, admin_token)  # the commit index file may not cover the switch yet
         restart(*exposed)
         until(lambda: "can bypass it" in node.log.read_text(), WAIT_S)
         until(lambda: any("can bypass it" in str(it.problems) for it in admin.status()), WAIT_S)

@@ -9,6 +9,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from closable import wait_until_closable
 from machines import LIMIT_S, Machines
 from waiting import until
 
@@ -53,6 +54,7 @@ def call(machine, path, token="", /, **fields):
 
 def close_cluster(machine):
     """Enable authentication, and return root's token."""
+    wait_until_closable(machine.endpoint)  # each failed attempt would be an event
     call(machine, "auth/user/add", name="root", password=PASSWORD)
     call(machine, "auth/user/grant", user="root", role="root")
     call(machine, "auth/enable")
@@ -74,8 +76,10 @@ def test_each_event_is_recorded_once_by_the_node_that_received_it(machines, tmp_
             each.start(everyone, *options(logs[each]))
 
     start()
-    machines.serve()
+    wait_until_closable(",".join(each.endpoint for each in everyone))
     root = close_cluster(n1)
+    for each in everyone:  # a linearizable read makes the node apply the new mode
+        assert "header" in call(each, "kv/range", root, key=KEY)[0]
     call(n2, "auth/role/add", root, name='"}, {"user": "eve')
     call(n3, "kv/put", key=KEY)
     for each in everyone:
@@ -138,6 +142,8 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     parts = call(node, "maintenance/snapshot", root)
     backup = b"".join(b64decode(each["result"].get("blob", "")) for each in parts)
     process = Path(f"/proc/{node.process.pid}/cmdline").read_bytes()
+    for sign in ("DEBUG", '"event":"backup"', "has sent a password without TLS"):
+        node.says(sign)
     node.stop()
 
     files = b"".join(each.read_bytes() for each in node.data.rglob("*") if each.is_file())
@@ -146,7 +152,5 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     hidden = [each.encode() for each in (PASSWORD, root[-64:], recovery, wrong, value)]
     hidden.append(bytes.fromhex(root[-64:]))
     assert [(name, it) for name, data in places.items() for it in hidden if it in data] == []
-    for sign in ("DEBUG", '"event":"backup"', "has sent a password without TLS"):
-        assert sign in node.log
     assert b"root" in backup
     assert b"root" in files

@@ -11,6 +11,7 @@ import sys
 import urllib.request
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 import trustme
@@ -142,14 +143,14 @@ def test_a_stopping_node_ends_http_watches_on_the_client_port_cleanly(site):
 # -- Client certificates
 
 
-def is_served(endpoint, files):
+def is_refused(endpoint, files):
+    """Return whether a call fails for its certificate; False if it only times out."""
     with Client(endpoint, timeout=1.0, **files) as kv:
         try:
             kv.get("a")
         except KvraftError as error:
-            assert "certificate" in str(error).lower()  # noqa: PT017
-            return False
-    return True
+            return "certificate" in str(error).lower()
+    pytest.fail("the node has served the client")
 
 
 @needs_curl
@@ -175,7 +176,7 @@ def test_client_certificates_are_checked_alike_on_both_ports(site, server, auth,
             with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
                 assert kv.get("a") is not None
         else:
-            assert not is_served(site.node.endpoint, files)
+            until(partial(is_refused, site.node.endpoint, files), LIMIT_S)
         told = curl(f"https://{site.http['n1']}/v1/kv/a", files=files)
         assert told == "1 1.1 200" if name in served else "alert" in told
     if "anonymous" in served:
@@ -196,6 +197,8 @@ def test_the_peer_port_requires_a_certificate_whatever_the_setting_for_clients(s
 @pytest.mark.parametrize("closes_grpc", [False, True])
 def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, closes_grpc):
     site.start_single(*site.ports("n1"), *site.tls, f"--client-tls-close-expired={closes_grpc}")
+    with Client(site.node.endpoint, timeout=LIMIT_S, **site.issue("bob")) as kv:
+        kv.get("a")  # the bootstrap must not use up the certificate's lifetime
     files = site.issue("alice", not_after=datetime.now(UTC) + timedelta(seconds=8))
     context = context_of(files, "http/1.1")
     with (

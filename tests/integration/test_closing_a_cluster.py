@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from closable import wait_until_closable
 from command_line import kvraft
 from processes import start
 from waiting import until
@@ -95,6 +96,7 @@ def traffic_of(kv, name):
 
 
 def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
+    wait_until_closable(cluster.endpoints)
     with ExitStack() as stack:
 
         def client(endpoints=cluster.endpoints, **options):
@@ -166,6 +168,7 @@ def assert_closed(shell, cluster):
 
 
 def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
+    wait_until_closable(cluster.endpoints)
     shell = Shell(cluster, tmp_path)
     shell.run(USERS)
     assert shell.run(DRY_RUN)[-1] == "allowed by role billing: read price/*\n"
@@ -185,7 +188,7 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     other = shell.client("recovery.token", cluster.nodes[1].endpoint)
     with other, pytest.raises(Unauthenticated):
         other.get("item/1")
-    assert "uses the recovery token" in cluster.nodes[0].log.read_text()
+    until(lambda: "uses the recovery token" in cluster.nodes[0].log.read_text(), TIMEOUT_S)
 
     shell.run("kvraft --token-file new.token snapshot save backup")
     local_cluster.stop(list(cluster.nodes))
@@ -212,11 +215,17 @@ def assert_the_rollout_script_sees_all_voters(cluster, token):
     program = re.search(r"<<'END' \|\| true\n(.*?)^END$", script, re.MULTILINE | re.DOTALL)[1]
     command = [sys.executable, "-c", program, "", "n1", "n2", "n3"]
     pod = {**os.environ, "KVRAFT_ENDPOINTS": cluster.endpoints, "KVRAFT_TOKEN": token}
-    until(lambda: subprocess.check_output(command, env=pod) == b"", TIMEOUT_S)
+
+    def sees_all():  # the script also polls, and the program fails during a long election
+        done = subprocess.run(command, env=pod, stdout=subprocess.PIPE, check=False)
+        return (done.returncode, done.stdout) == (0, b"")
+
+    until(sees_all, TIMEOUT_S)
 
 
 def test_the_cluster_of_the_pytest_plugin_can_be_closed(tmp_path):
     with LocalCluster(tmp_path / "nodes") as cluster:
+        wait_until_closable(cluster.endpoints)
         token = cluster.enable_access()
         assert cluster.enable_access() == token
         cluster.kill("leader")

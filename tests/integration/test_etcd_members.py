@@ -102,6 +102,7 @@ def test_a_member_is_added_promoted_made_leader_and_removed(machines, tmp_path):
     added = until(lambda: call(n1.endpoint, "cluster/member/add", **new).get("member"), LIMIT_S)
     assert (added["name"], added["peerURLs"]) == ("n4", new["peerURLs"])
     until(lambda: "members" in call(n1.endpoint, "cluster/member/promote", ID=added["ID"]), LIMIT_S)
+    machines.serve()  # a hash describes the node's own state, which may lag
     hashes = [call(each.endpoint, "maintenance/hashkv", revision=2) for each in machines.values()]
     assert len({each["hash"] for each in hashes}) == 1
     assert hashes[-1]["header"]["member_id"] == added["ID"]

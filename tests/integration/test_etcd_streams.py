@@ -2,12 +2,15 @@
 
 import asyncio
 import signal
+import time
 
 import grpc.aio
 import pytest
 from etcd_calls import failure
-from machines import Machines
+from machines import LIMIT_S, Machines
+from waiting import until
 
+from kvraft.api.gateway import CATCH_UP_S
 from kvraft.etcd import (
     kv_pb2,
     kv_pb2_grpc,
@@ -36,8 +39,8 @@ def machines(tmp_path):
 
 def leader_and_followers(machines):
     with machines["n1"].client() as kv:
-        (status,) = kv.status()
-    return machines[status.leader], [it for it in machines.values() if it.name != status.leader]
+        leader = until(lambda: kv.status()[0].leader, LIMIT_S)
+    return machines[leader], [it for it in machines.values() if it.name != leader]
 
 
 async def watch(channel, metadata=(), **fields):
@@ -53,7 +56,7 @@ async def test_the_watches_of_a_follower_reflect_the_writes_that_it_has_answered
         keys, stream = kv_pb2_grpc.KVStub(channel), await watch(channel, key=b"idle")
 
         async def put(key):
-            return (await keys.Put(kv_pb2.PutRequest(key=key))).header.revision
+            return (await keys.Put(kv_pb2.PutRequest(key=key), timeout=LIMIT_S)).header.revision
 
         async def ask(**request):
             await stream.write(watch_pb2.WatchRequest(**request))
@@ -66,10 +69,14 @@ async def test_the_watches_of_a_follower_reflect_the_writes_that_it_has_answered
             after = await put(key)
             assert [each.kv.mod_revision for each in (await stream.read()).events] == [after]
 
+            started = time.monotonic()
             unwatched = await put(b"unwatched")
-            assert (await ask(progress_request={})).header.revision == unwatched
+            reported = (await ask(progress_request={})).header.revision
+            # The node waits only briefly for the write, and then reports what it has applied.
+            is_prompt = time.monotonic() - started < CATCH_UP_S / 2
+            assert reported in ({unwatched} if is_prompt else {after, unwatched})
 
-            await keys.Compact(kv_pb2.CompactionRequest(revision=unwatched))
+            await keys.Compact(kv_pb2.CompactionRequest(revision=unwatched), timeout=LIMIT_S)
             assert (await ask(create_request={"key": key, "start_revision": after})).created
             assert (await stream.read()).compact_revision == unwatched
 
@@ -81,8 +88,10 @@ async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machin
         keys, leases = kv_pb2_grpc.KVStub(channel), lease_pb2_grpc.LeaseStub(channel)
         locks = lock_pb2_grpc.LockStub(channel)
         for lease_id in (1, 2):
-            await leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600, ID=lease_id))
-        held = await locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=1))
+            await leases.LeaseGrant(
+                lease_pb2.LeaseGrantRequest(TTL=600, ID=lease_id), timeout=LIMIT_S
+            )
+        held = await locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=1), timeout=LIMIT_S)
         queued = await watch(channel, key=b"lock/2")
         waiter = locks.Lock(lock_pb2.LockRequest(name=b"lock", lease=2), metadata=HAS_LEADER)
         await queued.read()
@@ -95,7 +104,8 @@ async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machin
 
         values = [b"%d" % number for number in range(20)]
         for value in values:
-            both = asyncio.gather(renew(), keys.Put(kv_pb2.PutRequest(key=b"n", value=value)))
+            put = kv_pb2.PutRequest(key=b"n", value=value)
+            both = asyncio.gather(renew(), keys.Put(put, timeout=LIMIT_S))
             if value == b"10":
                 leader.process.send_signal(fault)
             assert (await both)[0] == 600
@@ -103,7 +113,7 @@ async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machin
         while len(seen) < len(values):
             seen += [event.kv.value for event in (await watching.read()).events]
         assert (seen, waiter.done()) == (values, False)
-        await locks.Unlock(lock_pb2.UnlockRequest(key=held.key))
+        await locks.Unlock(lock_pb2.UnlockRequest(key=held.key), timeout=LIMIT_S)
         assert (await waiter).key == b"lock/2"
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 from command_line import kvraft
-from machines import Machines
+from machines import LIMIT_S, Machines
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
 
@@ -37,10 +37,12 @@ def test_the_largest_values_are_replicated_watched_exported_and_restored(machine
         assert changes == [(VALUES[0], VALUES[1]), (VALUES[1], VALUES[2])]
         kv.put("other", VALUES[0])
         kv.snapshot(tmp_path / "backup")
-        exported = kvraft("list", "-o", "json", KVRAFT_ENDPOINTS=n1.endpoint)
+        options = ("--endpoints", n1.endpoint, "--timeout", str(LIMIT_S))
+        exported = kvraft(*options, "list", "-o", "json")
+        assert exported.exit_code == 0, exported.stderr
         (tmp_path / "export").write_text(exported.stdout)
         kv.delete(KEY)
-        imported = kvraft("import", str(tmp_path / "export"), KVRAFT_ENDPOINTS=n1.endpoint)
+        imported = kvraft(*options, "import", str(tmp_path / "export"))
         assert imported.exit_code == 0, imported.output
         assert kv.get(KEY).value == VALUES[2]
     machines.end()

@@ -24,6 +24,7 @@ pytestmark = [
 
 SYSTEMS = Path(__file__).resolve().parents[1] / "support/systems"
 LIMIT_S = 120
+PATIENT = ("--timeout", "60")
 LIBRARY = """
 import asyncio, importlib, pkgutil, kvraft_client, kvraft.pytest_plugin
 from kvraft_client import AsyncClient, Client
@@ -141,12 +142,12 @@ def test_the_client_commands_work(system):
     key = f"{system.environment['KVRAFT_TEST_SYSTEM']}/日本"
     assert "snapshot" in system.kvraft("--help")
     export = json.dumps([{"key": key, "flags": 0, "value": "YQ0KYg=="}]).encode()
-    system.kvraft("import", "-", given=export)
-    assert system.kvraft("get", key, "--raw") == "a\r\nb"
-    assert "version" in system.kvraft("get", key)
+    system.kvraft(*PATIENT, "import", "-", given=export)
+    assert system.kvraft(*PATIENT, "get", key, "--raw") == "a\r\nb"
+    assert "version" in system.kvraft(*PATIENT, "get", key)
     system.kvraft("bench", "--workload", "put", "--callers", "1", "--seconds", "0.5")
 
-    words = [sys.executable, "-m", "kvraft", "watch", key, "--current"]
+    words = [sys.executable, "-m", "kvraft", *PATIENT, "watch", key, "--current"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(words, env=system.environment, **pipes) as watch:
         line = watch.stdout.readline()
