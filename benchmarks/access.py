@@ -21,7 +21,7 @@ WARM_SHARE = 0.2
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
     """Return the ratio of the CPU time per put in the two modes, summed over all nodes."""
-    step, costs = progress("access control", 2 * sizes.rounds), {"off": [], "on": []}
+    step, costs = progress("access control", 2 * sizes.access_rounds), {"off": [], "on": []}
     with private_cluster() as cluster:
         start(cluster)
         endpoint, pids = leader(cluster)[0].endpoint, [pid_of(node) for node in cluster.nodes]
@@ -32,10 +32,10 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
             admin, app = (client.access.create_token(name).secret for name in ("admin", "app"))
         modes = [("off", ""), ("on", app)]
         with Client(endpoint, token=admin, timeout=30.0) as client:
-            for _ in range(sizes.rounds):
+            for _ in range(sizes.access_rounds):
                 for mode, token in modes:
                     client.access.set_mode(mode)
-                    costs[mode].append(one_loop.run(_cost(endpoint, token, pids, sizes.writes_s)))
+                    costs[mode].append(one_loop.run(_cost(endpoint, token, pids, sizes.access_s)))
                     step()
                 modes.reverse()
     ratios = [100 * on / off for on, off in zip(costs["on"], costs["off"], strict=True)]

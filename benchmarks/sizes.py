@@ -27,6 +27,9 @@ class Sizes:
     writes_s: float = 5.0
     rounds: int = 5
     """Number of interleaved rounds in comparisons with other stores."""
+    access_s: float = 1.0
+    access_rounds: int = 40
+    """The rounds are many and short, because the machine's speed drifts by more than the cost."""
     case_s: float = 1.5
     """Seconds for which each store runs each benchmark case in each round."""
     case_warm_s: float = 0.3
@@ -88,6 +91,8 @@ QUICK = Sizes(
     callers=(1, 16),
     writes_s=0.1,
     rounds=1,
+    access_s=0.1,
+    access_rounds=1,
     case_s=0.1,
     case_warm_s=0.05,
     case_callers=64,

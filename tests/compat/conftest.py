@@ -58,17 +58,19 @@ def start_cluster(new_cluster):
         yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
 
 
-@pytest.fixture(params=["closed", "leader-killed"])
+@pytest.fixture(params=["closed", "leader-killed", "both"])
 def store(request, start_cluster, access):
-    """A kvraft cluster. In the first case, the test's fixture `access` closes the cluster. In the
-    second case, the leader is killed every 10 seconds.
+    """A kvraft cluster that the test's fixture `access` has closed, or whose leader is killed every
+    10 seconds, or both.
     """
-    if request.param == "closed":
+    if request.param == "leader-killed":
+        cluster = start_cluster("kvraft")
+    else:
         cluster = start_cluster("kvraft", tls=access.tls)
         access.close(cluster, request.getfixturevalue("etcdctl"))
+    if request.param == "closed":
         yield cluster
         return
-    cluster = start_cluster("kvraft")
     with clusters.leaders_killed(cluster, every_s=10) as kills:
         yield cluster
     print(f"leaders killed: {len(kills)}")
