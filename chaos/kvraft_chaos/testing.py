@@ -536,6 +536,8 @@ class LocalCluster:
                 kv.access.add_user("admin", roles="admin")
                 self._nodes.use(Access({"token": kv.access.create_token("admin").secret}))
             with self._nodes.access.client(self.endpoints, timeout=LEADER_SECONDS) as kv:
+                what = "every node has reported on its peer port"
+                self._nodes.wait(lambda: not kv.access.status().obstacles, LEADER_SECONDS, what)
                 kv.access.set_mode("on")
         return str(self._nodes.access.given["token"])
 

@@ -225,7 +225,6 @@ def assert_the_rollout_script_sees_all_voters(cluster, token):
 
 def test_the_cluster_of_the_pytest_plugin_can_be_closed(tmp_path):
     with LocalCluster(tmp_path / "nodes") as cluster:
-        wait_until_closable(cluster.endpoints)
         token = cluster.enable_access()
         assert cluster.enable_access() == token
         cluster.kill("leader")

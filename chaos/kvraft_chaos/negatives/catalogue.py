@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -103,6 +104,23 @@ class Impatient(Performer):
             return Answer("fail" if self._handlers[call.f].reads else "info", error=told)
 
 
+class PausingHolder(Performer):
+    """A correct client that pauses before its first fenced write, until it has lost its lock.
+
+    The planned pauses alone can find each client between two locks. The plan must contain one,
+    though, because only then does each client have its own event loop.
+    """
+
+    _has_paused = False
+
+    async def perform(self, call: Call) -> Answer:
+        """Block the client's event loop once, which also stops the renewal of its leases."""
+        if call.f == "fenced_put" and not self._has_paused:
+            self._has_paused = True
+            time.sleep(PAUSE_MS / 1000)  # noqa: ASYNC251 - blocking is the fault
+        return await super().perform(call)
+
+
 LOCAL_PATIENCE_S = 0.3
 """Client timeout in the test with nodes that serve stale local reads. It is far above the 0.01 s
 that a call takes without faults.
@@ -144,6 +162,7 @@ _ALL = (
         duration_ms=4_500,
         steps=(*_paused(0, 1, 2, at_ms=600), *_paused(3, 4, 5, at_ms=2_500)),
         command=_double("no_fence"),
+        performer=PausingHolder,
     ),
     Negative(
         name="no-identity",
