@@ -69,17 +69,6 @@ def write_snapshot(node, token):
     assert code_of(node, backup) == "OK"
 
 
-async def outlast_election(method, request, token):
-    """Call a method of kvraft's own API, which leaves it to the client to wait for a leader."""
-    while True:
-        try:
-            return await method(request, **sent(token))
-        except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNAVAILABLE or "credential" in error.details():
-                raise
-        await asyncio.sleep(0.01)
-
-
 class Traffic:
     """Calls of every kind at one node. Any failed call fails the test."""
 
@@ -93,8 +82,8 @@ class Traffic:
         assert (await self._client.get(entry.key)).mod_revision == entry.mod_revision
 
     async def unary(self):
-        await outlast_election(self._own.Put, kv_pb2.PutRequest(key=b"app/k"), self._token)
-        await outlast_election(self._own.Get, LOCAL_GET, self._token)
+        await self._own.Put(kv_pb2.PutRequest(key=b"app/k"), **sent(self._token))
+        await self._own.Get(LOCAL_GET, **sent(self._token))
 
     async def etcd(self):
         await self._etcd.Put(etcd_pb2.PutRequest(key=b"app/e", prev_kv=True), **sent(self._token))

@@ -10,7 +10,7 @@ from etcd_calls import failure
 from machines import LIMIT_S, Machines
 from waiting import until
 
-from kvraft.api.gateway import CATCH_UP_S
+from kvraft.api.gateway import FRESH_STATE_WAIT_S
 from kvraft.etcd import (
     kv_pb2,
     kv_pb2_grpc,
@@ -73,7 +73,7 @@ async def test_the_watches_of_a_follower_reflect_the_writes_that_it_has_answered
             unwatched = await put(b"unwatched")
             reported = (await ask(progress_request={})).header.revision
             # The node waits only briefly for the write, and then reports what it has applied.
-            is_prompt = time.monotonic() - started < CATCH_UP_S / 2
+            is_prompt = time.monotonic() - started < FRESH_STATE_WAIT_S / 2
             assert reported in ({unwatched} if is_prompt else {after, unwatched})
 
             await keys.Compact(kv_pb2.CompactionRequest(revision=unwatched), timeout=LIMIT_S)
