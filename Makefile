@@ -27,7 +27,8 @@ test: ## run the linters, the test suite, the simulator and the chaos smoke test
 
 slow: ## run the expensive tests of tools, examples, upgrades and performance, which `make test` leaves out
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q -n 3 --dist worksteal -m slow $(IGNORED) tests
+	@$(BIN)/pytest -q -n 3 --dist worksteal -m "slow and not alone" $(IGNORED) tests
+	@$(BIN)/pytest -q -m alone tests/integration
 	@$(BIN)/pytest -q -m slow chaos
 
 smoke: ## run the chaos smoke tests

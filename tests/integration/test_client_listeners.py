@@ -261,6 +261,7 @@ class Arrival:
             return False
 
 
+@pytest.mark.alone  # the node gives the test's side of all handshakes 10 s
 @pytest.mark.parametrize("listener", ["client", "http"])
 def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
     allow_open_files()
