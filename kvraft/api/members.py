@@ -26,7 +26,7 @@ TRANSIENT: Final = frozenset(
 
 
 class Retry:
-    """Paces the attempts of one call whose command the members may not be ready for."""
+    """Decides whether to retry a command after a transient error, and waits between attempts."""
 
     def __init__(
         self, calls: Calls, context: RequestContext, reasons: Container[Reason], for_s: float

@@ -31,7 +31,7 @@ class Refusal(NamedTuple):
     is_dry_run: bool
     """Whether the request was served nevertheless."""
     log_index: int
-    """The log index of the state that has judged the request."""
+    """The log index of the state against which the request was authorized."""
 
 
 @dataclass(slots=True)

@@ -107,8 +107,8 @@ class Impatient(Performer):
 class PausingHolder(Performer):
     """A correct client that pauses before its first fenced write, until it has lost its lock.
 
-    The planned pauses alone can find each client between two locks. The plan must contain one,
-    though, because only then does each client have its own event loop.
+    A planned pause can occur while the client holds no lock. The plan still needs a `pause-client`
+    step, because the runner otherwise puts all clients on one event loop.
     """
 
     _has_paused = False
