@@ -8,10 +8,9 @@ import threading
 import pytest
 from fake_node import FakeNode, FakeStore
 from few_tries import few_tries  # noqa: F401 - a fixture
+from patience import be_patient
 
 from kvraft_client import AsyncClient, Client
-from kvraft_client._async import mutations as async_mutations
-from kvraft_client._sync import mutations
 from kvraft_client.testing import MemoryStore
 
 
@@ -101,9 +100,24 @@ def start():
 
 @pytest.fixture
 def patient_close(monkeypatch):
-    """Closed clients end their sessions, however busy the machine is."""
-    for module in (mutations, async_mutations):
-        monkeypatch.setattr(module, "CLOSE_TIMEOUT_S", 30.0)
+    """Closed clients finish their releases and end their sessions, however busy the machine is."""
+    for kind in ("_sync", "_async"):
+        for module in ("acquiring", "mutations"):
+            monkeypatch.setattr(f"kvraft_client.{kind}.{module}.CLOSE_TIMEOUT_S", 30.0)
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """A pause of the machine causes no retry, which would add a request or skip a scripted one."""
+    be_patient(monkeypatch)
+    for kind in ("_sync", "_async"):
+        monkeypatch.setattr(f"kvraft_client.{kind}.locks.CONFIRM_S", 30.0)
+
+
+@pytest.fixture
+def frequent_renewals(monkeypatch):
+    """Renew a 60 s lease every 0.1 s. A lease with a short TTL would expire during a pause."""
+    monkeypatch.setattr("kvraft_client.policy.progress.RENEWALS_PER_TTL", 600)
 
 
 @pytest.fixture

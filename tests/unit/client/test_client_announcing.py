@@ -1,6 +1,7 @@
 """Keys that live as long as their program."""
 
 import asyncio
+import threading
 
 import pytest
 from waiting import until
@@ -28,18 +29,20 @@ def test_a_key_lives_as_long_as_its_block(kv):
 
 def test_a_key_that_was_lost_is_announced_again(kv, kvraft_store, caplog):
     """As after an outage or a pause that was longer than the TTL."""
-    with kv.announce("workers/7", "up", ttl=1.0):
+    with kv.announce("workers/7", "up", ttl=60.0):
         before = kv.get("workers/7")
-        kvraft_store.end_lease(before.lease_id)  # the next renewal hears of it
+        kvraft_store.end_lease(before.lease_id)
         assert kv.get("workers/7") is None
+        kvraft_store.advance(20)  # the next renewal is due, and reports the loss
         until(lambda: "announced again" in caplog.text, limit_s=20)
         again = kv.get("workers/7")
         assert (again.value, again.lease_id != before.lease_id) == (b"up", True)
     assert (kv.get("workers/7"), list(kv.leases.list())) == (None, [])
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_key_that_is_refused_after_its_loss_is_told_of_once(kv, kvraft_store, caplog):
-    with kv.announce("workers/7", "up", ttl=1.0):
+    with kv.announce("workers/7", "up", ttl=60.0):
         kv.guard("workers/", lock="boss")
         kvraft_store.end_lease(kv.get("workers/7").lease_id)
         until(lambda: "could not be written again" in caplog.text, limit_s=20)
@@ -58,16 +61,18 @@ def test_what_is_not_announced_leaves_no_lease(kv):
 def test_a_key_that_is_there_already_is_replaced_with_a_word(kv, caplog):
     """From the last run of the program, or from another one that lives."""
     with kv.announce("workers/7", "first", ttl=10.0):
-        assert caplog.text == ""
+        # The leases of earlier tests can expire meanwhile, and their threads then log warnings.
+        assert [each for each in caplog.records if each.thread == threading.get_ident()] == []
         with kv.announce("workers/7", "second", ttl=10.0):
             assert kv.get("workers/7").value == b"second"
     assert "b'workers/7' already exists" in caplog.text
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_task_announces_its_key(kvraft_store, caplog):
     async def main():
         async with AsyncClient(kvraft_store.endpoints) as kv:
-            async with kv.announce("k", "up", ttl=1.0):
+            async with kv.announce("k", "up", ttl=60.0):
                 kvraft_store.end_lease((await kv.get("k")).lease_id)
                 while "announced again" not in caplog.text:
                     await asyncio.sleep(0.01)

@@ -257,6 +257,7 @@ def test_a_given_endpoint_comes_back_when_it_alone_leads_to_the_cluster(cluster,
     assert kv.get("k", timeout=30) == "v"
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_watch_a_lease_and_a_lock_go_on(cluster):
     with Client(cluster.nodes["n1"].endpoint, discover=True) as kv:
 
@@ -264,7 +265,7 @@ def test_a_watch_a_lease_and_a_lock_go_on(cluster):
             until(lambda: {*kv._caller.addresses} == {each.endpoint for each in nodes})
             kv.put("k", nodes[-1].name)
 
-        with kv.watch("k") as watch, kv.lease(ttl=3) as lease, kv.lock("job", ttl=3) as lock:
+        with kv.watch("k") as watch, kv.lease(ttl=60) as lease, kv.lock("job", ttl=60) as lock:
             replace_all(cluster, settle)
             renewed = lease.renewed_at
             until(lambda: lease.renewed_at != renewed)
@@ -290,7 +291,7 @@ def test_a_blocked_event_loop_keeps_its_lease_at_the_present_members(cluster):
     n1, n2, n3 = cluster.nodes.values()
 
     async def block():
-        async with AsyncClient(n1.endpoint, discover=True) as kv, kv.lease(ttl=2):
+        async with AsyncClient(n1.endpoint, discover=True) as kv, kv.lease(ttl=15):
             await asyncio.to_thread(until, lambda: len(kv._caller.addresses) == 3)
             n1.stop()
             until(lambda: n2.named("KeepAlive") or n3.named("KeepAlive"))

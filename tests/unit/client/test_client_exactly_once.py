@@ -346,6 +346,7 @@ def test_closing_ends_the_session_unless_something_is_open(start):
     assert len(node.named("Close")) == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_cancelled_call_stays_unacknowledged(start):
     node = start()
     node.script["Put"] = [node.hang]

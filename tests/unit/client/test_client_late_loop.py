@@ -69,17 +69,19 @@ def test_a_loop_that_hangs_loses_its_lock(start, caplog):
     clock = Clock()
 
     def given_up():
-        return "the event loop has been blocked for 3 s" in caplog.text
+        return "the event loop has been blocked for 3.1 s" in caplog.text
 
     async def main():
-        kv = AsyncClient(start().endpoint, clock=clock, max_block=3.0)
+        # The limit lies between two steps of the clock, because the watchdog may date the block
+        # one polling interval before `begun`.
+        kv = AsyncClient(start().endpoint, clock=clock, max_block=3.1)
         async with kv, kv.lock("report", ttl=TTL_S) as lock:
             begun = clock.now
             block(clock, lock.lease, 60, given_up)
-            assert 3.0 <= clock.now - begun < 4.0
+            assert 3.1 <= clock.now - begun < 4.0
             assert lock.held  # until its lease ends
 
-            clock.now += TTL_S / 2
+            clock.now = lock.lease.renewed_at + TTL_S
             assert not lock.held
             with pytest.raises(LockLost):
                 await kv.put("k", "v", fence=lock)
@@ -200,11 +202,12 @@ def test_a_thread_waits_only_while_there_are_leases(start):
             await kv.put("k", "v")
             assert not helpers()
             async with kv.lock("a", ttl=TTL_S):
-                assert len(helpers()) == 1
+                # A slow machine can make the loop late, which starts another thread for a moment.
+                await asyncio.to_thread(until, lambda: len(helpers()) == 1)
             clock.now += TTL_S
             until(lambda: not helpers())
             async with kv.lock("a", ttl=3_600):  # it would sleep for long, but the client is closed
-                assert len(helpers()) == 1
+                await asyncio.to_thread(until, lambda: len(helpers()) == 1)
 
     asyncio.run(main())
 

@@ -1,6 +1,7 @@
 """Leases over real gRPC, with a clock that a test can move."""
 
 import asyncio
+import threading
 from unittest import mock
 
 import grpc
@@ -190,13 +191,17 @@ def test_a_lease_is_lost_after_a_long_suspension(start):
     assert node.named("Put") == []
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_lease_is_renewed_at_once_after_a_short_suspension(start):
     node, clock = start(), Clock()
+    may_answer = threading.Event()
+    node.script["KeepAlive"] = [lambda *_: may_answer.wait(30) and None]
     with Client(node.endpoint, clock=clock) as kv, kv.lease(ttl=3_600.0) as lease:
         clock.ahead_s = 2_000.0
 
         assert lease.state is LeaseState.JEOPARDY
 
+        may_answer.set()
         until(lambda: lease.state is LeaseState.SAFE)
     assert len(node.named("KeepAlive")) == 1
 
@@ -215,7 +220,7 @@ def test_a_failed_put_marks_its_lease_as_lost(start):
 
 def test_a_lease_is_used_once_and_not_before_it_is_granted(store):
     with Client(store.endpoints) as kv:
-        lease = kv.lease(ttl=1.0)
+        lease = kv.lease(ttl=60.0)
         assert lease.state is LeaseState.LOST
         with pytest.raises(LeaseLost, match="not granted yet"):
             _ = lease.id
@@ -278,7 +283,8 @@ def test_leaving_a_long_lease_waits_no_longer_than_a_call(start, monkeypatch):
 @pytest.mark.asyncio
 async def test_leases_that_are_due_soon_are_renewed_together(start):
     node, now = start(), [boot_time()]
-    async with AsyncClient(node.endpoint, timeout=60.0, clock=lambda: now[0]) as kv:
+    # Without max_block=0, the watchdog would take over the renewals if the loop were late.
+    async with AsyncClient(node.endpoint, timeout=60.0, clock=lambda: now[0], max_block=0) as kv:
         leases = [kv.lease(ttl=9.0) for _ in range(300)]
         for each in leases:
             await each.__aenter__()
@@ -295,9 +301,9 @@ async def test_leases_that_are_due_soon_are_renewed_together(start):
 
 def test_a_lease_that_is_due_before_the_others_is_renewed_in_time(store):
     """Its grant took so long that little is left of it, and the others have just been renewed."""
-    with Client(store.endpoints) as kv, kv.lease(ttl=3.0):
-        late = Lease(kv._caller, kv._keeper, 3.0)
-        late.adopt(kv.leases.grant(3.0).lease_id, 3.0, kv._caller.now() - 2.4)
+    with Client(store.endpoints) as kv, kv.lease(ttl=60.0):
+        late = Lease(kv._caller, kv._keeper, 60.0)
+        late.adopt(kv.leases.grant(60.0).lease_id, 60.0, kv._caller.now() - 48.0)
 
         until(lambda: late.state is LeaseState.SAFE)
         late.abandon()
@@ -311,6 +317,7 @@ def test_an_ended_lease_is_not_true(store):
             assert lease
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_failed_start_of_renewals_does_not_affect_later_leases(start, monkeypatch):
     """As on a machine without free threads. Later leases of that TTL must not join a dead group."""
     node = start()
@@ -319,18 +326,19 @@ def test_a_failed_start_of_renewals_does_not_affect_later_leases(start, monkeypa
         with monkeypatch.context() as patch:
             patch.setattr(threads, "Task", mock.Mock(side_effect=RuntimeError("no thread")))
             with pytest.raises(RuntimeError, match="no thread"):
-                kv.lease(ttl=1.5).__enter__()
+                kv.lease(ttl=60.0).__enter__()
 
-        with kv.lease(ttl=1.5) as later:
+        with kv.lease(ttl=60.0) as later:
             until(lambda: len(node.named("KeepAlive")) > 3)
             until(lambda: later.state is LeaseState.SAFE)
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("frequent_renewals")
 async def test_a_lease_taken_while_the_event_loop_ends_is_renewed(start):
     node = start()
     async with AsyncClient(node.endpoint) as kv:
-        first = await kv.lease(ttl=1.5).__aenter__()
+        first = await kv.lease(ttl=60.0).__aenter__()
         async with asyncio.timeout(10):
             while not node.named("KeepAlive"):
                 await asyncio.sleep(0.005)
@@ -340,7 +348,7 @@ async def test_a_lease_taken_while_the_event_loop_ends_is_renewed(start):
                 each.cancel()
         await asyncio.sleep(0)
 
-        async with kv.lease(ttl=1.5) as later, asyncio.timeout(10):
+        async with kv.lease(ttl=60.0) as later, asyncio.timeout(10):
             renewed = len(node.named("KeepAlive"))
             while len(node.named("KeepAlive")) < renewed + 4:
                 await asyncio.sleep(0.005)

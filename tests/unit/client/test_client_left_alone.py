@@ -13,6 +13,7 @@ import pytest
 from waiting import until
 
 from kvraft_client import AsyncClient, Client, LockLost
+from kvraft_client.policy.progress import Phase
 
 
 @pytest.mark.usefixtures("patient_close")
@@ -78,16 +79,26 @@ def test_a_handle_stays_in_its_process(start, make):
         assert vars(copy.copy(made)) == vars(made)
 
 
-def test_a_handle_learns_within_its_ttl_that_another_program_released_its_lock(start):
-    """Its lease still lives, so only asking the store shows the loss."""
-    node = start()
-    with Client(node.endpoint) as kv:
-        lock = kv.lock("job", ttl=1.0).acquire()
-        node.store.locks.places.clear()  # as `kv.release_lock(name, token)` does: the lease stays
+@pytest.fixture
+def timeless(start, monkeypatch):
+    """A node, and a client whose clock stands still, so that no pause ends a short lease."""
+    monkeypatch.setattr("kvraft_client.policy.progress.CONFIRM_AFTER_S", 0.0)
+    node, now = start(), [1_000.0]
+    with Client(node.endpoint, clock=lambda: now[0]) as kv:
+        yield node, kv
+    now[0] += 3_600.0  # ends the remaining leases, and with them their thread
 
-        assert lock.lost.wait(10)
-        with pytest.raises(LockLost, match="the store reports"):
-            _ = lock.fences
+
+def test_a_handle_learns_within_its_ttl_that_another_program_released_its_lock(timeless):
+    """Its lease still lives, so only asking the store shows the loss."""
+    node, kv = timeless
+    lock = kv.lock("job", ttl=1.0).acquire()
+    until(lambda: lock.phase is Phase.CONFIRMED)
+    node.store.locks.places.clear()  # as `kv.release_lock(name, token)` does: the lease stays
+
+    assert lock.lost.wait(10)
+    with pytest.raises(LockLost, match="the store reports"):
+        _ = lock.fences
 
 
 def test_a_frozen_clock_does_not_end_calls(start, monkeypatch):
@@ -114,12 +125,12 @@ def test_a_library_that_can_freeze_time_but_does_not_has_no_effect(start, monkey
         assert kv.put("k", "v").version == 1
 
 
-def test_a_lock_held_by_an_ended_thread_is_reported(start, caplog):
+def test_a_lock_held_by_an_ended_thread_is_reported(timeless, caplog):
     """The lock stays held, while others wait for it."""
-    with Client(start().endpoint) as kv:
-        thread = threading.Thread(target=kv.lock("job", ttl=2.0).acquire, name="worker-7")
-        thread.start()
-        thread.join()
+    _, kv = timeless
+    thread = threading.Thread(target=kv.lock("job", ttl=2.0).acquire, name="worker-7")
+    thread.start()
+    thread.join()
 
-        told = "'job' is still held, but thread worker-7, which acquired it, has exited"
-        until(lambda: told in caplog.text)
+    told = "'job' is still held, but thread worker-7, which acquired it, has exited"
+    until(lambda: told in caplog.text)

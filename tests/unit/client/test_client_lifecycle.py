@@ -52,6 +52,7 @@ def test_a_closed_client_says_so_and_closing_twice_is_fine(start, connect):
     assert isinstance(raised.value, NotApplied)
 
 
+@pytest.mark.usefixtures("patient")
 def test_closing_during_a_mutation_leaves_it_unknown(start):
     node = start()
     node.script["Put"] = [node.hang]
@@ -69,6 +70,7 @@ def test_closing_during_a_mutation_leaves_it_unknown(start):
     closer.join()
 
 
+@pytest.mark.usefixtures("patient")
 def test_closing_an_async_client_during_a_mutation_leaves_it_unknown(start):
     node = start()
     node.script["Put"] = [node.hang]
@@ -85,6 +87,7 @@ def test_closing_an_async_client_during_a_mutation_leaves_it_unknown(start):
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("patient")
 def test_cancelling_a_task_cancels_its_call(start):
     node = start()
     node.script["Put"] = [node.hang]

@@ -39,10 +39,11 @@ def places(node):
         return [(each.request.names[0], bool(each.tokens)) for each in node.store.locks.places]
 
 
+@pytest.mark.usefixtures("frequent_renewals", "patient")
 def test_a_lock_is_acquired_confirmed_and_released_with_its_lease(start):
     node = start()
     with Client(node.endpoint) as kv:
-        with kv.lock("jobs/1", ttl=3.0, max_hold=60.0) as lock:
+        with kv.lock("jobs/1", ttl=30.0, max_hold=60.0) as lock:
             assert (lock.token, lock.tokens, lock.held) == (41, (41,), True)
             assert lock.fence == (b"jobs/1", 41)
             until(lambda: lock.phase is Phase.CONFIRMED)
@@ -52,7 +53,7 @@ def test_a_lock_is_acquired_confirmed_and_released_with_its_lease(start):
         assert (lock.phase, lock.held) == (Phase.RELEASED, False)
 
     (asked,) = node.named("Acquire")
-    assert (asked.ttl_ms, asked.max_hold_ms, asked.HasField("wait_ms")) == (3_000, 60_000, False)
+    assert (asked.ttl_ms, asked.max_hold_ms, asked.HasField("wait_ms")) == (30_000, 60_000, False)
     assert asked.mode == lock_pb2.LOCK_MODE_EXCLUSIVE
     assert len(asked.key) == 16
     assert node.named("AcquireStream") == []
@@ -158,7 +159,7 @@ def test_the_body_never_runs_unlocked(start, answer, error):
     assert node.named("Release") == []  # there was nothing to give up
 
 
-@pytest.mark.usefixtures("few_tries")
+@pytest.mark.usefixtures("few_tries", "patient_close")
 @pytest.mark.parametrize(
     "answer", [NO_QUORUM, deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN")]
 )
@@ -207,12 +208,12 @@ def test_a_wait_that_runs_out(start):
 @pytest.mark.parametrize("follows", [True, False])
 def test_a_wait_ends_on_the_client_although_the_store_does_not_say_so(start, follows):
     node = start(follows=follows)
-    with Client(node.endpoint, timeout=1.0) as kv, kv.lock("jobs/1", owner="other"):
+    with Client(node.endpoint) as kv, kv.lock("jobs/1", owner="other"):
         node.script["AcquireStream"] = [node.hang] * 100
         node.store.locks.silent = True
         begun, since = time.monotonic(), own_time()
         with pytest.raises(LockTimeout):
-            kv.lock("jobs/1", wait=0.3).acquire()
+            kv.lock("jobs/1", wait=0.3, timeout=1.0).acquire()
 
         assert time.monotonic() - begun > 0.5
         assert own_time() - since < 5
@@ -253,20 +254,23 @@ def test_a_lock_is_used_once(store):
             raise AssertionError("the body must not run")
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_node_that_dies_costs_no_place(start):
     first, second = start(2)
     first.store.locks.attached = False  # it died: it takes note of nothing
     had = []
     with Client([first.endpoint, second.endpoint]) as kv, kv.lock("jobs/1") as held:
 
-        def wait():
-            with kv.lock("jobs/1", wait=30) as lock:
+        def wait(lock):
+            with lock:
                 had.append(lock.token)
 
-        thread = in_thread(wait)
-        until(lambda: len(places(first)) == 2)
-        behind = in_thread(wait)
-        until(lambda: len(places(first)) == 3)
+        # A request whose first reply is lost would be sent again as an Acquire, not as a stream.
+        one, two = (kv.lock("jobs/1", wait=30) for _ in range(2))
+        thread = in_thread(lambda: wait(one))
+        until(lambda: one.phase is Phase.QUEUED)
+        behind = in_thread(lambda: wait(two))
+        until(lambda: two.phase is Phase.QUEUED)
         first.store.leader = "n2"
         first.stop()
         until(lambda: len(second.named("AcquireStream")) == 2)
@@ -306,11 +310,12 @@ def test_a_withdrawn_place_is_requested_anew_at_the_end_of_the_queue(start):
     assert had == [42]
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_the_lease_of_a_waiter_is_renewed(start):
     node = start()
     with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60) as held:
-        thread = in_thread(lambda: kv.lock("jobs/1", ttl=3.0).acquire().release())
-        until(lambda: len(node.named("KeepAlive")) >= 3)
+        thread = in_thread(lambda: kv.lock("jobs/1", ttl=60).acquire().release())
+        until(lambda: sum(each.lease_id != held.lease.id for each in node.named("KeepAlive")) >= 3)
         held.release()
         thread.join(30)
     assert node.store.leases == {}
@@ -319,8 +324,8 @@ def test_the_lease_of_a_waiter_is_renewed(start):
 def test_a_late_grant_is_confirmed_before_the_body_runs(start):
     """The grant may be old, because the client waited for longer than one stays unconfirmed."""
     node, clock = start(), Clock()
-    kv = Client(node.endpoint, clock=clock)
-    with kv, kv.lease(ttl=600.0) as lease, kv.lock("jobs/1") as held:
+    kv, holder = Client(node.endpoint, clock=clock), Client(node.endpoint)
+    with kv, holder, kv.lease(ttl=600.0) as lease, holder.lock("jobs/1") as held:
         seen = []
 
         def wait():
@@ -337,8 +342,8 @@ def test_a_late_grant_is_confirmed_before_the_body_runs(start):
 
 def test_a_late_grant_that_was_taken_back_is_requested_anew(start):
     node, clock = start(), Clock()
-    kv = Client(node.endpoint, clock=clock)
-    with kv, kv.lease(ttl=600.0) as lease, kv.lock("jobs/1") as held:
+    kv, holder = Client(node.endpoint, clock=clock), Client(node.endpoint)
+    with kv, holder, kv.lease(ttl=600.0) as lease, holder.lock("jobs/1") as held:
         tokens = []
 
         def wait():

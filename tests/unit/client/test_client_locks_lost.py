@@ -40,10 +40,11 @@ def take_back(node):
 # -- lost
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_lock_is_lost_when_its_lease_ends(start):
     node = start()
     with Client(node.endpoint) as kv:
-        with kv.lock("jobs/1", ttl=1.0) as lock:
+        with kv.lock("jobs/1", ttl=60.0) as lock:
             until(lambda: lock.phase is Phase.CONFIRMED)
             assert node.named("Confirm") == []  # its renewals do it
             node.store.leases.clear()
@@ -82,7 +83,7 @@ def test_a_lock_is_lost_after_a_long_suspension(start):
     assert node.named("Put") == []
 
 
-@pytest.mark.usefixtures("at_once")
+@pytest.mark.usefixtures("at_once", "patient")
 def test_a_grant_that_the_store_took_back_is_lost(start):
     node, entered = start(), threading.Event()
     with Client(node.endpoint) as kv:
@@ -94,7 +95,7 @@ def test_a_grant_that_the_store_took_back_is_lost(start):
                 _ = lock.token
 
 
-@pytest.mark.usefixtures("at_once")
+@pytest.mark.usefixtures("at_once", "patient")
 def test_confirming_a_grant_is_repeated_until_it_is_answered(start):
     node = start()
     node.script["Confirm"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")] * 3
@@ -221,15 +222,16 @@ def test_a_second_release_has_no_effect(start):
     assert len(node.named("Release")) == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_an_unanswered_release_continues_in_the_background(start):
     node = start()
     node.script["Release"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")] * 3
     with Client(node.endpoint) as kv:
         with kv.lock("a"):
             pass
-        until(lambda: len(node.named("Release")) == 4)
+        until(lambda: not kv._releases._open)  # a node records a request before it executes it
+        assert len(node.named("Release")) == 4
         assert node.store.locks.places == []
-        until(lambda: not kv._releases._open)
 
 
 def test_a_release_that_fails_ends_the_lease(start):
@@ -245,6 +247,7 @@ def test_a_release_that_fails_ends_the_lease(start):
         assert not kv._keeper._renewals  # nobody renews it: the store ends it, and the place
 
 
+@pytest.mark.usefixtures("patient_close")
 def test_closing_waits_a_moment_for_releases(start):
     node = start()
     node.script["Release"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")] * 2
@@ -268,7 +271,9 @@ def test_a_lock_held_when_its_client_closes_ends_with_its_lease(store, caplog):
     kv = Client(store.endpoints)
     with kv.lock("jobs/1"):
         kv.close()
-    (told,) = [each.message for each in caplog.records if each.levelname == "WARNING"]
+    # The leases of earlier tests can expire meanwhile, and their threads then log warnings.
+    own = [each for each in caplog.records if each.thread == threading.get_ident()]
+    (told,) = [each.message for each in own if each.levelname == "WARNING"]
     assert "could not release a lock" in told
     assert "the client is closed" in told
 

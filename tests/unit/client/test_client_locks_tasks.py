@@ -17,6 +17,7 @@ async def eventually(condition):
             await asyncio.sleep(0.005)
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_losing_the_lock_cancels_the_body_on_request(start):
     node = start()
 
@@ -24,7 +25,7 @@ def test_losing_the_lock_cancels_the_body_on_request(start):
         async with AsyncClient(node.endpoint) as kv:
             task = asyncio.current_task()
             with pytest.raises(LockLost, match="its lease has expired"):  # noqa: PT012 - the body is it
-                async with kv.lock("a", ttl=1.0, cancel_on_loss=True) as lock:
+                async with kv.lock("a", ttl=60.0, cancel_on_loss=True) as lock:
                     await eventually(lambda: lock.phase is Phase.CONFIRMED)
                     node.store.leases.clear()
                     await asyncio.sleep(20)
@@ -32,7 +33,7 @@ def test_losing_the_lock_cancels_the_body_on_request(start):
             assert task.cancelling() == 0
             await asyncio.sleep(0)  # nothing is pending
 
-            async with kv.lock("a", ttl=1.0) as lock:  # not asked to
+            async with kv.lock("a", ttl=60.0) as lock:  # not asked to
                 node.store.leases.clear()
                 await lock.lost.wait()
                 await asyncio.sleep(0)
@@ -80,6 +81,7 @@ def test_a_cancelled_task_releases_its_lock(start):
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_release_survives_cancellation(start):
     node = start()
     begun = threading.Event()

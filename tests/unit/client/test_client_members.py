@@ -32,13 +32,13 @@ def test_members_have_all_fields(node, connect):
     ]  # fmt: skip
 
 
+@pytest.mark.usefixtures("few_tries")
 def test_an_old_list_must_be_asked_for(node, connect):
     node.cut_off()
     kv = connect(node)
-    kv.status()  # connects, so that the short timeout covers only the call
 
     with pytest.raises(NoQuorum):
-        kv.members(timeout=0.5)
+        kv.members()
     assert [each.name for each in kv.members(consistency="serializable")] == ["n1"]
 
 

@@ -71,10 +71,10 @@ def test_the_rules_are_those_of_a_cluster(kv):
 
 
 def test_time_passes_when_the_test_says_so(kv, store):
-    kv.put("k", "v", ttl=60)
-    store.advance(59)
+    kv.put("k", "v", ttl=600)
+    store.advance(590)
     assert kv.get("k")
-    store.advance(2)
+    store.advance(20)
     assert kv.get("k") is None
 
 
@@ -96,8 +96,9 @@ def test_a_lock_that_was_taken_away_is_found_out_with_the_next_write(store):
             _ = lock.token
 
 
+@pytest.mark.usefixtures("frequent_renewals")
 def test_a_lease_that_ended_takes_its_keys_with_it(store):
-    with Client(store.endpoints) as kv, kv.lease(ttl=1.0) as lease:
+    with Client(store.endpoints) as kv, kv.lease(ttl=60.0) as lease:
         kv.put("k", "v", lease=lease)
         store.end_lease(lease)
         assert kv.get("k") is None

@@ -241,6 +241,7 @@ def test_a_signal_handler_can_write_during_a_write(start, method):
     assert len(node.store.entries) == 2
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_signal_handler_can_close_the_client_during_a_write(start):
     node = start()
     node.script["Put"] = [node.hang]

@@ -107,6 +107,7 @@ def test_a_new_stream_replaces_a_broken_one(start, connect):
     assert node.streams == 2
 
 
+@pytest.mark.usefixtures("patient")
 def test_no_answer_in_time_is_unknown_after_it_was_sent(start, connect, event):
     node = start()
     kv = connect(node)
@@ -114,13 +115,14 @@ def test_no_answer_in_time_is_unknown_after_it_was_sent(start, connect, event):
     node.script["Put"] = [hold(event)] * 9
     begun = own_time()
     with pytest.raises(OutcomeUnknown):
-        kv.put("a", "2", timeout=0.3)
-    assert own_time() - begun < 2
+        kv.put("a", "2", timeout=2.0)  # long enough to be sent despite a pause
+    assert own_time() - begun < 3.7
     event.set()
     assert kv.get("a").value in (b"1", b"2")
     assert node.streams == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_callers_share_messages_and_none_waits_for_another(start, event):
     """While one call hangs, the others are answered, and queued calls are sent together."""
     node = start()
@@ -141,6 +143,7 @@ def test_callers_share_messages_and_none_waits_for_another(start, event):
     assert node.streams == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_cancelled_call_does_not_affect_others(start, event):
     node = start()
 
@@ -203,6 +206,7 @@ def test_threads_share_messages(start):
 
 
 @pytest.mark.parametrize("backend", [aio, threads])
+@pytest.mark.usefixtures("patient")
 def test_a_closed_client_ends_its_calls(start, event, backend):
     node = start()
     node.script["Get"] = [hold(event)]
@@ -221,7 +225,7 @@ def test_a_closed_client_ends_its_calls(start, event, backend):
         asyncio.run(run())
         return
     kv = Client(node.endpoint, exactly_once=False)
-    errors = []
+    errors, before = [], set(threading.enumerate())
 
     def call():
         try:
@@ -235,7 +239,8 @@ def test_a_closed_client_ends_its_calls(start, event, backend):
     kv.close()
     waiting.join(5)
     assert len(errors) == 1
-    assert [each for each in threading.enumerate() if each.name == "kvraft pipeline"] == []
+    # The pipeline's thread wakes the caller before it exits.
+    until(lambda: all(each.name != "kvraft pipeline" for each in {*threading.enumerate()} - before))
 
 
 def test_a_stream_closed_before_its_tasks_began_ends_its_calls():

@@ -129,6 +129,7 @@ def test_a_wait_lasts_longer_than_any_call_may(start, follows):
     assert had == [42]
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
     """The node of the broken stream may be giving the place up at this moment."""
     node = start()
@@ -137,7 +138,7 @@ def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
         held.acquire()
         waiting = threading.Thread(target=other.acquire)
         waiting.start()
-        until(lambda: places(node) == [True, False])
+        until(lambda: other.phase is Phase.QUEUED)  # without its first reply, it would ask again
         node.store.locks.attached = False
         node.script["Put"] = [node.cut]
         kv.put("k", "v", idempotency_key=b"one")  # breaks the stream, and is tried again
@@ -155,10 +156,10 @@ def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
 def test_giving_up_a_repeated_acquire_withdraws_it(start):
     """The store does not answer in time; the wait may end there much later."""
     node = start()
-    with Client(node.endpoint, timeout=1.0) as kv, kv.lock("l"):
+    with Client(node.endpoint) as kv, kv.lock("l"):
         node.store.locks.silent = True
         with pytest.raises(LockTimeout):
-            kv.lock("l", wait=0.2, owner=b"other").acquire()
+            kv.lock("l", wait=0.2, timeout=1.0, owner=b"other").acquire()
         _, asked = node.named("Acquire")
         assert node.named("AcquireStream") == []
         until(lambda: [each.key for each in node.named("Release")] == [asked.key])

@@ -25,6 +25,7 @@ from kvraft_client import (
     Unreachable,
 )
 from kvraft_client._backends.threads import QUIET_S
+from kvraft_client.policy.retry import Attempts, RetrySettings
 from kvraft_client.rpc import transmittable
 
 Code = grpc.StatusCode
@@ -125,11 +126,16 @@ def test_a_mutation_that_was_not_applied_is_sent_again(start, connect):
     assert connect(*nodes).put("k", "v").version == 1
 
 
-def test_without_a_quorum_the_call_ends_in_time_and_says_so(start, connect):
+def test_without_a_quorum_the_call_ends_in_time_and_says_so(start, connect, monkeypatch):
+    # The last attempt may start 60 ms before the deadline; a pause must not leave it unanswered.
+    limit = Attempts.limit
+    monkeypatch.setattr(Attempts, "limit", lambda *given: limit(*given) and 30.0)
+    monkeypatch.setattr(Attempts, "probe_limit", lambda *_: 30.0)
+    monkeypatch.setattr(RetrySettings, "attempt_limit", lambda *_: 30.0)
     nodes = start(3)
     for node in nodes:
         node.script["Put"] = [NO_QUORUM] * 1_000
-    kv = connect(*nodes, timeout=0.6)
+    kv = connect(*nodes, timeout=0.6, clock=own_time)
     kv.status()  # connected to all, however long that takes
 
     begun = own_time()
@@ -220,6 +226,7 @@ def test_a_node_that_died_before_the_request_causes_no_unknown_outcome(start, co
     assert puts(nodes) == [1, 1]
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_mutation_that_hangs_is_unknown_at_its_deadline(start, connect):
     nodes = start(2)
     nodes[0].script["Put"] = [nodes[0].hang]
@@ -228,9 +235,9 @@ def test_a_mutation_that_hangs_is_unknown_at_its_deadline(start, connect):
 
     begun, since = time.monotonic(), own_time()
     with pytest.raises(OutcomeUnknown):
-        kv.put("k", "v", timeout=0.3)
-    assert time.monotonic() - begun > 0.25
-    assert own_time() - since < 1.0
+        kv.put("k", "v", timeout=2.0)  # long enough to open a session despite a pause
+    assert time.monotonic() - begun > 1.95
+    assert own_time() - since < 2.7
     assert puts(nodes) == [1, 0]
 
 
@@ -244,6 +251,7 @@ def test_a_read_that_hangs_is_asked_elsewhere_before_the_deadline(start, connect
     assert len(nodes[1].named("Get")) == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_read_that_hangs_everywhere_changes_nothing(start, connect):
     node = start()
     kv = connect(node)
@@ -251,7 +259,7 @@ def test_a_read_that_hangs_everywhere_changes_nothing(start, connect):
     node.script["Get"] = [node.hang] * 5
 
     with pytest.raises(DeadlineExceeded) as raised:
-        kv.get("k", timeout=0.3)
+        kv.get("k", timeout=2.0)  # long enough to be sent despite a pause
     assert raised.value.outcome is Outcome.NOT_APPLIED
 
 

@@ -102,9 +102,12 @@ def unacknowledged_ms(endpoint):
     port = int(endpoint.rsplit(":", 1)[1])
     limits = []
     for descriptor in Path("/proc/self/fd").iterdir():
-        with suppress(OSError), socket.socket(fileno=os.dup(int(descriptor.name))) as sock:
-            if sock.family != socket.AF_UNIX and sock.getpeername()[1] == port:
-                limits.append(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+        with suppress(OSError):
+            if not descriptor.is_socket():
+                continue  # socket() would fail and leave the duplicate open
+            with socket.socket(fileno=os.dup(int(descriptor.name))) as sock:
+                if sock.family != socket.AF_UNIX and sock.getpeername()[1] == port:
+                    limits.append(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
     return limits
 
 

@@ -49,6 +49,7 @@ def test_changes_arrive_in_order_with_previous_values(store):
     assert {event.cause for event in events} == {"request"}
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_broken_stream_is_resumed_without_gap_or_repeat(start):
     node = start()
     with Client(node.endpoint) as kv:

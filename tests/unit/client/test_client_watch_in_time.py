@@ -10,6 +10,7 @@ from fake_node import FakeNode
 from own_time import own_time
 from waiting import until
 
+from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, InvalidRequest, Unavailable
 
 
@@ -39,6 +40,8 @@ def test_no_change_is_missed_between_two_waits(start):
     with Client(node.endpoint) as kv:
         watch = kv.watch(prefix="k/")
         assert watch.next(timeout=0.1) is None
+        # The watch covers only the changes after the node's first response.
+        until(lambda: watch.next(timeout=0.1) is None and watch.revision is not None)
         revisions, found = [], []
         for number in range(20):
             found.append(watch.next(timeout=0))
@@ -100,7 +103,7 @@ def test_the_async_client_has_the_same_timeout(store):
 
 def test_a_watch_shows_that_no_node_is_reachable_and_resumes(start, caplog, monkeypatch):
     monkeypatch.setattr("kvraft_client._sync.watching.OUTAGE_WARNING_S", 0.1)
-    node = start()
+    node = start(port=free_ports(1)[0])  # another socket could take an ephemeral port meanwhile
 
     def logged():  # the leases of earlier tests can expire meanwhile
         return [each.getMessage() for each in caplog.records if each.module == "watching"]
