@@ -7,9 +7,11 @@ import sys
 import pytest
 from fake_node import FakeNode
 from few_tries import few_tries  # noqa: F401 - a fixture
+from patience import be_patient
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
+from kvraft.cli.ui import reachability
 
 
 @pytest.fixture
@@ -24,6 +26,7 @@ def kvraft(node, monkeypatch):
     """Run a command against the node; return its result."""
     monkeypatch.setenv("KVRAFT_ENDPOINTS", node.endpoint)
     monkeypatch.setenv("NO_COLOR", "1")
+    be_patient(monkeypatch)
 
     def run(*arguments, stdin=None):
         return CliRunner().invoke(app, list(arguments), input=stdin)
@@ -50,6 +53,12 @@ def begin(node, monkeypatch):
     for process in begun:
         process.kill()
         process.communicate(timeout=10)
+
+
+@pytest.fixture
+def patient_probe(monkeypatch):
+    """Wait for the probe of the endpoints. A late probe leaves the diagnosis to the client."""
+    monkeypatch.setattr(reachability, "PROBE_TIMEOUT_S", 60.0)
 
 
 @pytest.fixture

@@ -203,6 +203,7 @@ def test_status_of_a_node_that_does_not_tell_its_room(kvraft):
     )
 
 
+@pytest.mark.usefixtures("patient_probe")
 def test_the_status_of_an_unreachable_cluster_is_an_error(kvraft, free_endpoint):
     result = kvraft("status", "--endpoints", free_endpoint)
 

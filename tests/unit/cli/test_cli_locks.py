@@ -26,12 +26,12 @@ def python(code):
 
 
 def test_the_command_runs_under_the_lock_and_its_status_is_ours(kvraft, node, capfd):
-    result = kvraft("lock", "jobs/1", "--ttl", "5", *python(SHOW + "; raise SystemExit(7)"))
+    result = kvraft("lock", "jobs/1", "--ttl", "50", *python(SHOW + "; raise SystemExit(7)"))
 
     assert result.exit_code == 7
     assert capfd.readouterr().out == "jobs/1 41\n"
     (asked,) = node.named("Acquire")
-    assert (asked.names[0], asked.ttl_ms) == (b"jobs/1", 5_000)
+    assert (asked.names[0], asked.ttl_ms) == (b"jobs/1", 50_000)
     assert len(node.named("Release")) == 1
 
 
@@ -127,7 +127,7 @@ def test_status_76_if_the_lock_was_lost_before_the_command_began(kvraft, monkeyp
 def alive(pid):
     try:
         return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):  # reaped before the open, or before the read
         return False
 
 
@@ -157,11 +157,10 @@ def test_signals_are_passed_on(begin, node, number):
 
 def test_a_signal_that_only_the_command_knows_does_not_end_its_workers(begin):
     """`kill -USR1` tells many services to open their logs again."""
-    code = (
-        "import signal, subprocess, sys, time;"
-        "told = lambda *_: (worker.terminate(), sys.exit(-worker.wait()));"
-        "signal.signal(signal.SIGUSR1, told); worker = subprocess.Popen(['sleep', '60']);"
-        "print(1, flush=True); time.sleep(60)"
+    code = (  # blocked only after the worker has started, which would inherit the mask
+        "import signal, subprocess, sys; worker = subprocess.Popen(['sleep', '60']);"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); print(1, flush=True);"
+        "signal.sigwait([signal.SIGUSR1]); worker.terminate(); sys.exit(-worker.wait())"
     )
     process = begin("lock", "a", *python(code))
     process.stdout.readline()
@@ -307,9 +306,12 @@ def test_contention(kvraft, node):
 def test_contention_goes_on_until_ctrl_c(node, monkeypatch):
     """Live, on a terminal."""
     node.store.contention = SEEN
+    # Nobody reads the terminal meanwhile, and a few more frames would fill it.
+    node.script["Contention"] = [None] * 3 + [node.hang] * 1_000
+    words = ["contention", "--interval", "0.05", "--timeout", "60"]
     primary, secondary = os.openpty()
     process = subprocess.Popen(
-        [sys.executable, "-m", "kvraft.cli.main", "contention", "--interval", "0.05"],
+        [sys.executable, "-m", "kvraft.cli.main", *words],
         stdin=secondary,
         stdout=secondary,
         stderr=subprocess.PIPE,
