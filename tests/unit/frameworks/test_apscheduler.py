@@ -22,6 +22,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
+from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 from apscheduler_differential import difference
 from waiting import until
@@ -57,12 +58,24 @@ def async_scheduler():
     return AsyncIOScheduler(executors=executors, job_defaults=NEVER_LATE, timezone=UTC)
 
 
+def shut_down(one, **options):
+    """Shut a scheduler down once its thread has submitted and removed all one-off jobs.
+
+    A job can run before its removal, which raises JobLookupError in a scheduler that has stopped.
+    """
+    try:
+        if isinstance(one, BackgroundScheduler):
+            until(lambda: not any(isinstance(job.trigger, DateTrigger) for job in one.get_jobs()))
+    finally:
+        one.shutdown(**options)
+
+
 @contextmanager
 def started(*schedulers):
     with ExitStack() as stack:
         for each in schedulers:
             each.start()
-            stack.callback(each.shutdown)
+            stack.callback(shut_down, each)
         yield
 
 
@@ -328,7 +341,7 @@ def test_a_job_that_an_outage_keeps_from_running_is_reported_at_shutdown(kvraft_
     with kvraft_store.unreachable():
         one.add_job(int, id="late", name="late")
         until(lambda: any(each.job.id == "late" for each in dispatcher_of(one).due))
-        one.shutdown(wait=False)
+        shut_down(one, wait=False)
     assert 'Job "late" is due, but might not run' in caplog.text
 
 
@@ -442,9 +455,10 @@ def test_a_job_that_the_program_has_stopped_does_not_run(kv, stop):
     with started(one):
         until(lambda: ran["stopped"])
         getattr(one, stop)("default")  # for `remove_all_jobs`, the alias of the job store
-        stopped_at = ago()
         one.add_job(ran.update, "interval", seconds=0.1, args=[["other"]], id="other")
-        until(lambda: ran["other"] >= 4)
+        until(lambda: ran["other"])  # the dispatcher has finished any claim that was under way
+        stopped_at, before = ago(), ran["other"]
+        until(lambda: ran["other"] >= before + 4)
     assert datetime.fromisoformat(kv.get(LAST + "default").value.decode()) <= stopped_at
 
 

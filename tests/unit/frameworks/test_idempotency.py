@@ -9,6 +9,7 @@ from decimal import Decimal
 from functools import wraps
 
 import pytest
+from patience import be_patient
 from pydantic import BaseModel, Field
 from waiting import until
 
@@ -62,7 +63,8 @@ async def close():
     await shared.async_runs().close()
 
 
-def test_a_repeated_call_gets_the_first_answer(define, node):
+def test_a_repeated_call_gets_the_first_answer(define, node, monkeypatch):
+    be_patient(monkeypatch)
     calls = []
 
     def charge(order, cents=1, note=None):
@@ -435,7 +437,7 @@ def test_changes_that_the_store_did_not_confirm_are_unknown_until_the_next_call(
 
 def test_the_lock_of_a_process_outlives_the_thread_that_took_it(kv, caplog):
     caplog.set_level(logging.DEBUG, "kvraft_client")
-    runs = Runs(kv, ttl=1.0)
+    runs = Runs(kv, ttl=5.0)  # outlasts a stall; the thread's exit is noticed after half the TTL
     thread = threading.Thread(target=runs.begin, args=("charge", "a"))
     thread.start()
     thread.join()

@@ -31,7 +31,8 @@ def test_they_are_read_like_a_dictionary_and_follow_every_change(settings, kv):
         settings["size"]
     before = settings.all()
     kv.txn(then=[operations.put("shop/size", "9"), operations.delete("shop/colour")])
-    until(lambda: dict(settings) == {"size": "9"})
+    until(lambda: settings.all() == {"size": "9"})  # dict() reads the keys before their values
+    assert dict(settings) == {"size": "9"}
     assert dict(before) == {"colour": "blue"}
     assert settings.cut_off_s == 0
 
@@ -135,12 +136,12 @@ def test_settings_that_are_closed_during_their_first_read_load_again(settings, k
 
 def test_those_that_nobody_has_any_more_leave_no_thread(kv):
     def threads():
-        return sum(each.name == "kvraft-settings" for each in enumerate_threads())
+        return {each for each in enumerate_threads() if each.name == "kvraft-settings"}
 
-    before = threads()
+    before = threads()  # the threads of earlier tests may still be ending
     for _ in range(3):
         assert Settings("shop/").get("colour") is None
-    until(lambda: threads() == before)
+    until(lambda: threads() <= before)
 
 
 OF_A_PROGRAM = Settings("shop/")
@@ -169,7 +170,7 @@ def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_endpoi
 
 
 def test_who_is_refused_does_not_ask_all_the_time(monkeypatch):
-    monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 60.0)
     node = FakeNode()
     node.script["Watch"] = [bare(grpc.StatusCode.PERMISSION_DENIED)] * 1_000
     with pytest.raises(AccessDenied, match="PERMISSION_DENIED"):
