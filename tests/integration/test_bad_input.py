@@ -29,6 +29,7 @@ from kvraft_client.conditions import Condition, exists, json
 from kvraft_client.text import TextError
 
 TRIES = 150
+STATUS_S = 30.0
 JSON_BOMB = "[" * 100_000 + "]" * 100_000
 
 
@@ -173,7 +174,7 @@ def test_random_bytes_on_a_port_harm_no_other_connection(kept: LocalCluster, pla
         kv.put(f"after/{plane}", b"still here")
         assert [each.pid() for each in kept.nodes] == pids
         if plane == "peer":
-            until(lambda: kv.status()[1].counters["malformed_frames"] >= TRIES // 2)
+            until(lambda: kv.status(timeout=STATUS_S)[1].counters["malformed_frames"] >= TRIES // 2)
 
 
 def test_concurrent_commands_share_an_entry_and_about_one_fsync(kept: LocalCluster) -> None:
@@ -181,8 +182,10 @@ def test_concurrent_commands_share_an_entry_and_about_one_fsync(kept: LocalClust
 
     def leading() -> NodeStatus:
         with Client(kept.endpoints) as kv:
-            (leader,) = [each for each in kv.status() if each.role == "leader"]
-        return leader
+            leaders = until(
+                lambda: [each for each in kv.status(timeout=STATUS_S) if each.role == "leader"]
+            )
+        return max(leaders, key=lambda each: each.term)  # a deposed leader may not know it yet
 
     async def write() -> None:
         async with AsyncClient(kept.endpoints, timeout=20.0) as kv:

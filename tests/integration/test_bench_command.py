@@ -30,7 +30,13 @@ def keys(cluster):
 
 def revision(cluster):
     with Client(cluster.endpoints) as client:
-        return max(node.revision or 0 for node in client.status())
+        return max(node.revision for node in client.status(timeout=30))
+
+
+def has_overwritten(cluster, before):
+    """Return whether a benchmark has finished its preparation, which writes each key once."""
+    with Client(cluster.endpoints) as client:
+        return any(entry.version > 1 for entry in client.list() if entry.key not in before)
 
 
 def test_every_workload_is_measured_and_its_keys_are_deleted(module_cluster, tmp_path):
@@ -64,11 +70,10 @@ def test_every_workload_is_measured_and_its_keys_are_deleted(module_cluster, tmp
 
 
 def test_an_update_adds_exactly_once_per_operation(module_cluster):
-    given = ["--workload", "update", "--callers", "4", "--seconds", "1", "-o", "json"]
-    with Client(module_cluster.endpoints) as client:
-        before = max(node.revision for node in client.status())
-        done = bench(module_cluster.endpoints, *given)
-        added = max(node.revision for node in client.status()) - before
+    given = ["--workload", "update", "--callers", "4", "--seconds", "4", "-o", "json"]
+    before = revision(module_cluster)
+    done = bench(module_cluster.endpoints, *given)
+    added = revision(module_cluster) - before
 
     (row,) = json.loads(done.stdout)["rows"]
     assert 0 < row["done"] <= added  # those of the time before, and of the preparation, come on top
@@ -82,7 +87,7 @@ def test_ctrl_c_prints_the_figures_so_far_and_cleans_up(module_cluster):
         env={**os.environ, "NO_COLOR": "1"},
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
     ) as process:  # fmt: skip
-        until(lambda: keys(module_cluster) != before)  # it works on keys of its own
+        until(lambda: has_overwritten(module_cluster, before))  # the warm-up has begun
         time.sleep(WARM_S)
         for _ in range(3):  # it goes on, so there is something to show
             seen = revision(module_cluster)

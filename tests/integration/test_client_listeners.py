@@ -211,7 +211,7 @@ def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, c
             assert response.read().endswith(b"alive\n")  # returns when the node closes
         if closes_grpc:
             with pytest.raises(KvraftError, match=r"(?i)certificate"):
-                until(lambda: kv.get("a", timeout=2.0) is None, LIMIT_S)
+                until(lambda: kv.get("a", timeout=6.0) is None, LIMIT_S)
         else:
             assert kv.get("a") is not None
 

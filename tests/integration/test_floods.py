@@ -180,6 +180,17 @@ def leader_of(cluster):
     return until(find, 60)
 
 
+def settled_status(node, term):
+    """Return the status of a term's leader. If it has stepped down, wait for the next term."""
+
+    def settled():
+        status = status_of(node)
+        is_between = status.role != cluster_pb2.ROLE_LEADER and status.header.raft_term == term
+        return None if is_between else status
+
+    return until(settled, 60)
+
+
 def buffered_bytes(node):
     with build_opener(ProxyHandler({})).open(f"http://{node.endpoint}/metrics") as response:
         lines = response.read().decode().splitlines()
@@ -211,7 +222,7 @@ def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, 
             with running(partial(pour, leader.endpoint, flood, connections)):
                 latency_s = serve_meanwhile(leader, flood_s)
             until(lambda: buffered_bytes(leader) == 0, 60)
-        grown, status = memory_bytes(pid, "VmHWM") - before, status_of(leader)
+        grown, status = memory_bytes(pid, "VmHWM") - before, settled_status(leader, term)
         sys.stdout.write(
             f"\n{name} x {connections}: +{grown / MIB:.0f} MiB, stall {observer.stall_s:.3f} s of "
             f"processor time, slowest write and read {latency_s:.2f} s"

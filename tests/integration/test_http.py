@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
@@ -79,7 +80,8 @@ def test_a_node_starts_although_its_http_port_is_in_use(tmp_path):
     try:
         with socket.create_server((host, int(port))):
             wait_until_ready(cluster, local_cluster.start(cluster, http=True))
-        assert (first.serves_http(), second.serves_http()) == (False, True)
+        until(second.serves_http)  # a probe gives up after a second
+        assert not first.serves_http()
     finally:
         local_cluster.stop(list(cluster.nodes))
 

@@ -37,6 +37,8 @@ from kvraft_client.policy.progress import Phase
 
 WAITERS = 20
 TIMEOUT_S = 40
+TTL_S = 5.0
+"""A lease with this TTL survives a stall of 2 s and the election that follows."""
 until = partial(waiting.until, limit_s=20.0)
 
 
@@ -252,8 +254,13 @@ def test_the_command_line(module_cluster: LocalCluster) -> None:
     stale = kvraft("put", "nine", "w", "--fence", f"nine={lock['holders'][0]['token']}", **there)
     assert stale.exit_code == 1
     assert "STALE_FENCE" in stale.stderr
-    seen = kvraft("contention", "--json", **there)
-    assert "nine" in {each["name"] for each in json.loads(seen.stdout)["locks"]}, seen.stdout
+
+    def contended():
+        """The responding node reports its own state, which can lag."""
+        seen = kvraft("contention", "--json", **there)
+        return {each["name"] for each in json.loads(seen.stdout)["locks"]}
+
+    until(lambda: "nine" in contended())
 
 
 def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: LocalCluster) -> None:
@@ -268,7 +275,8 @@ def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: LocalClus
                 done = 0
                 while done < turns:
                     try:
-                        async with kv.lock("jobs", ttl=5.0) as lock:
+                        async with kv.lock("jobs", ttl=5.0, raise_on_loss=True) as lock:
+                            token = lock.token  # the lease can lapse during a successful update
                             inside.append(number)
                             assert inside == [number], "two at a time"
                             try:
@@ -276,7 +284,7 @@ def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: LocalClus
                                 await kv.update("count", actions.add(1), fence=lock)
                             finally:
                                 inside.remove(number)
-                            tokens.append(lock.token)
+                            tokens.append(token)
                             done += 1
                     except LockLost as error:
                         lost.append(error)
@@ -319,9 +327,9 @@ def test_a_blocked_event_loop_keeps_its_lock(module_cluster: LocalCluster) -> No
     endpoints = module_cluster.endpoints
 
     async def main() -> None:
-        async with AsyncClient(endpoints) as kv, kv.lock("late", ttl=2.0) as lock:
+        async with AsyncClient(endpoints) as kv, kv.lock("late", ttl=TTL_S) as lock:
             with rival(endpoints, "late") as has_it:
-                time.sleep(5.0)  # noqa: ASYNC251 - what is tested
+                time.sleep(TTL_S + 3.0)  # noqa: ASYNC251 - what is tested
                 assert not has_it.is_set()
                 await kv.put("late/k", "v", fence=lock)
                 await lock.release()
@@ -333,12 +341,12 @@ def test_an_event_loop_that_hangs_loses_its_lock(module_cluster: LocalCluster) -
     endpoints = module_cluster.endpoints
 
     async def main() -> None:
-        kv = AsyncClient(endpoints, max_block=2.0)
-        async with kv, kv.lock("stuck", ttl=1.0) as lock:
+        kv = AsyncClient(endpoints, max_block=TTL_S + 1.0)
+        async with kv, kv.lock("stuck", ttl=TTL_S) as lock:
             begun = time.monotonic()
             with rival(endpoints, "stuck") as has_it:
                 assert has_it.wait(TIMEOUT_S)
-            assert time.monotonic() - begun > 2.0
+            assert time.monotonic() - begun > TTL_S + 1.0
             with pytest.raises(LockLost):
                 await kv.put("stuck/k", "v", fence=lock)
 

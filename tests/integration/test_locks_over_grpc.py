@@ -63,13 +63,16 @@ class Stubs:
         self.locks = [lock_pb2_grpc.LockServiceStub(channel) for channel in self.channels]
         self.keys = [kv_pb2_grpc.KVServiceStub(channel) for channel in self.channels]
         self.name = uuid4().hex.encode()
+        self.calls: list[grpc.aio.UnaryStreamCall] = []
+        """Keeps Acquire calls open: gRPC cancels a call when it is garbage-collected."""
 
     async def describe(self, node: int = 0) -> lock_pb2.LockDescription:
         request = lock_pb2.LockServiceDescribeRequest(name=self.name)
         return (await self.locks[node].Describe(request)).lock
 
     async def release(self, key: bytes, node: int = 0) -> bool:
-        request = lock_pb2.ReleaseRequest(key=key, end_lease=True)
+        identity = kv_pb2.Identity(idempotency_key=uuid4().bytes)  # the channel may resend it
+        request = lock_pb2.ReleaseRequest(key=key, end_lease=True, identity=identity)
         return (await self.locks[node].Release(request)).released
 
     async def confirm(self, key: bytes, node: int = 0) -> bool:
@@ -84,6 +87,7 @@ class Stream:
         fields.setdefault("ttl_ms", 60_000)
         request = lock_pb2.AcquireRequest(key=self.key, names=names or (stubs.name,), **fields)
         self.call = stubs.locks[node].Acquire(request)
+        stubs.calls.append(self.call)
 
     async def queued(self) -> lock_pb2.Queued:
         response = await self.call.read()
@@ -195,6 +199,7 @@ def test_a_cancelled_stream_leaves_no_waiter(module_cluster: LocalCluster) -> No
         leases = lease_pb2_grpc.LeaseServiceStub(stubs.channels[0])
         holder = Stream(stubs, 0)
         await holder.granted()
+        assert await stubs.confirm(holder.key)
         for node in range(3):
             stream = Stream(stubs, node)
             lease_id = (await stream.queued()).lease_id

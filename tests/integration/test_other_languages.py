@@ -8,6 +8,7 @@ from uuid import uuid4
 import grpc
 import pytest
 from processes import kill
+from waiting import until
 
 from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
@@ -42,12 +43,12 @@ def identity() -> kv_pb2.Identity:
 
 def answered(method, request):
     """Send the same message until it is answered."""
-    until = time.monotonic() + LIMIT_S
+    deadline = time.monotonic() + LIMIT_S
     while True:
         try:
             return method(request, timeout=LIMIT_S)
         except grpc.RpcError as error:
-            if error.code() not in AGAIN or time.monotonic() > until:
+            if error.code() not in AGAIN or time.monotonic() > deadline:
                 raise
 
 
@@ -75,7 +76,7 @@ def test_a_waiter_keeps_its_place_while_its_lease_is_renewed(channel) -> None:
     first, stream = ask(20_000)
     assert next(stream).HasField("granted")
     assert answered(locks.Confirm, lock_pb2.ConfirmRequest(key=first)).held
-    _, left_alone = ask(1_000)
+    _, left_alone = ask(5_000)
     kept, renewed = ask(5_000)
     assert next(left_alone).HasField("queued")
     lease_id = next(renewed).queued.lease_id
@@ -84,8 +85,8 @@ def test_a_waiter_keeps_its_place_while_its_lease_is_renewed(channel) -> None:
         keepalive = lease_pb2.KeepAliveRequest(lease_id=lease_id)
         return next(leases.KeepAlive(iter([keepalive]), timeout=LIMIT_S)).ttl_ms
 
-    until = time.monotonic() + 6.0  # more than its TTL
-    while time.monotonic() < until:
+    end = time.monotonic() + 6.0  # more than its TTL
+    while time.monotonic() < end:
         assert renew() == 5_000
         time.sleep(0.5)
     *_, last = left_alone
@@ -101,13 +102,17 @@ def test_a_repeated_grant_returns_the_same_lease_and_does_not_renew_it(channel) 
     leases = lease_pb2_grpc.LeaseServiceStub(channel)
     grant = lease_pb2.GrantRequest(ttl_ms=60_000, identity=identity())
     first = answered(leases.Grant, grant)
-    time.sleep(1.5)  # the store's clock is what is asked about
+
+    def remaining_ms() -> int:
+        """Only a log entry advances cluster time, which also stands still without a leader."""
+        answered(kv_pb2_grpc.KVServiceStub(channel).Put, kv_pb2.PutRequest(key=b"k", value=b"v"))
+        describe = lease_pb2.DescribeRequest(lease_id=first.lease_id)
+        return answered(leases.Describe, describe).remaining_ms
+
+    until(lambda: remaining_ms() <= 58_500)
     again = answered(leases.Grant, grant)
     assert (again.lease_id, again.ttl_ms) == (first.lease_id, 60_000)
-
-    answered(kv_pb2_grpc.KVServiceStub(channel).Put, kv_pb2.PutRequest(key=b"k", value=b"v"))
-    found = answered(leases.Describe, lease_pb2.DescribeRequest(lease_id=first.lease_id))
-    assert found.remaining_ms <= 58_600
+    assert remaining_ms() <= 58_600
 
 
 def test_the_revision_of_a_delete_is_in_its_reply(channel) -> None:

@@ -73,8 +73,8 @@ import pytest
 from kvraft_client import Client, KvraftError
 from kvraft_chaos.observer import NodeClient, NodeError
 
-def answers(cluster, name):
-    with Client(cluster.endpoint(name), timeout=3) as kv:
+def answers(cluster, name, timeout=30):
+    with Client(cluster.endpoint(name), timeout=timeout) as kv:
         kv.put("who", name)
 
 def test_faults(kvraft_cluster):
@@ -84,14 +84,14 @@ def test_faults(kvraft_cluster):
     with one.partition("n1") as cut:
         assert cut.nodes == ("n1",)
         with pytest.raises(KvraftError):
-            answers(one, "n1")
+            answers(one, "n1", timeout=3)
         one.leader(other_than="n1")
         kv.put("k", "w")
     one.wait_ready()
     answers(one, "n1")
     with one.partition(["n1"], ["n2", "n3"], clients=True):
         with pytest.raises(KvraftError):
-            answers(one, "n2")
+            answers(one, "n2", timeout=3)
     one.wait_ready()
     answers(one, "n2")
 

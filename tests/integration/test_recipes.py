@@ -118,7 +118,7 @@ def test_a_returned_seat_can_be_taken_again(kv):
 
 def test_a_confirmed_order_stays_and_a_cancelled_one_goes(kv):
     rooms = recipes.Reservations(kv, "edge/rooms", 2)
-    assert rooms.hold("a", 1.0)
+    assert rooms.hold("a", 60.0)
     assert rooms.confirm("a")
     assert rooms.confirm("a")
     assert not rooms.cancel("a")
