@@ -2,8 +2,10 @@
 
 import json
 import shlex
+import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -28,10 +30,22 @@ class Site:
         self.first = local_cluster.describe(directory, 1, port)
         self.joined: dict[str, ForkedNode] = {}
 
-    def member(self, *words: str) -> Result:
+    def _arguments(self, *words: str) -> list[str]:
         endpoints = ",".join(each.endpoint for each in self.nodes.values())
-        options = ["--endpoints", endpoints, "--timeout", "30"]
-        return CliRunner().invoke(app, ["member", *words, *options])
+        return ["member", *words, "--endpoints", endpoints, "--timeout", "30"]
+
+    def member(self, *words: str) -> Result:
+        return CliRunner().invoke(app, self._arguments(*words))
+
+    @contextmanager
+    def member_in_background(self, *words: str) -> Iterator[subprocess.Popen[str]]:
+        command = [sys.executable, "-m", "kvraft", *self._arguments(*words)]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
 
     def named(self, name: str) -> str:
         return f"{name}={self.nodes[name].peer}"
@@ -71,9 +85,14 @@ def test_a_client_follows_a_store_that_grows_and_leaves_its_first_node(site: Sit
         assert site.member("add", *new, "--wait", "60").stdout == "n2 is a voter, n3 is a voter\n"
         until(lambda: len(kv.status()) == 3, 30)  # the client has discovered them
 
-        site.follow_hints(site.member("replace", "n1", site.named("n4"), "--wait", "0"))
-        replaced = site.member("replace", "n1", site.named("n4"), "--wait", "60")
-        assert replaced.stdout == "n4 is a voter; n1 was removed\n", replaced.stderr
+        replace = "replace", "n1", site.named("n4")
+        hints = site.member(*replace, "--wait", "0")
+        with site.member_in_background(*replace, "--wait", "60") as waiting:
+            # If n4 started earlier, the command could find that n1 "was already removed".
+            assert "n4 was added" in waiting.stderr.readline()
+            site.follow_hints(hints)
+            stdout, stderr = waiting.communicate(timeout=90)
+        assert stdout == "n4 is a voter; n1 was removed\n", stderr
         until(lambda: site.nodes["n1"].pid() is None)
 
         kv.put("k", "after", fence=lock)

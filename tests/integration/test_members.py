@@ -27,6 +27,11 @@ def voters(kv):
     return {each.name for each in kv.members() if not each.is_learner}
 
 
+def status(kv):
+    """Return the status of the client's only node. The default limit is just one second."""
+    return kv.status(timeout=LIMIT_S)[0]
+
+
 def begin_alone(machine):
     machine.serve("--single", "--rejoin")
     machine.says("serving clients")
@@ -98,7 +103,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     new.join(machines["n1"], *tls)
     new.says(f"n4 waits to be added; run `kvraft member add n4={new.peer}`")
     with new.client() as kv:
-        warnings = {each.code: each.fields for each in kv.status()[0].warnings}
+        warnings = {each.code: each.fields for each in status(kv).warnings}
     assert warnings["NOT_ADDED"] == {"node": "n4", "address": new.peer}
     with new.client() as kv, pytest.raises(KvraftError, match="joining a cluster that is already"):
         kv.begin_cluster()
@@ -114,7 +119,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
 
     new.says("the damaged data was set aside")
     with new.client() as kv:
-        assert (kv.get("k").value, kv.status()[0].cluster_name) == (b"v", "shop")
+        assert (kv.get("k").value, status(kv).cluster_name) == (b"v", "shop")
 
 
 def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machines):
@@ -186,5 +191,5 @@ def test_with_dial_no_other_address_is_tried(machines):
 
     with n1.client() as kv:
         until(lambda: f"cannot reach n2 at {nowhere}" in str(kv.status()[0].problems), LIMIT_S)
-        assert kv.status()[0].counters["dial_failures"] > 10
+        assert status(kv).counters["dial_failures"] > 10
     assert f"n2 at {n2.peer}" not in n1.log.rpartition("data directory:")[2]

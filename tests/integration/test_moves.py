@@ -30,8 +30,8 @@ def members(machine):
 
 
 def warnings(machine):
-    with machine.client(2.0) as kv:
-        return {each.code for each in kv.status()[0].warnings}
+    with machine.client() as kv:
+        return {each.code for each in kv.status(timeout=LIMIT_S)[0].warnings}
 
 
 def move(machines, *names):
@@ -56,6 +56,7 @@ def test_the_old_machine_forms_no_majority_with_a_lagging_member(machines):
     n1, n2, old = machines.values()
     (new,) = move(machines, "n3")
     new.says("moved:")
+    machines.serve("n2")  # n2 refuses the old disk only once it has applied the move
     n2.stop()
     with new.client() as kv:
         kv.put("k", "acknowledged")

@@ -36,7 +36,7 @@ def released(tmp_path):
 
 def in_use(machine: Machine) -> int | None:
     with machine.client() as kv:
-        return kv.status()[0].command_version
+        return kv.status(timeout=LIMIT_S)[0].command_version
 
 
 def install(machines: Machines, names: str) -> None:
@@ -148,6 +148,7 @@ def test_a_damaged_node_rejoins_while_a_learner_is_absent(tmp_path):
     try:
         machines.begin()
         damaged, members = machines["n3"], machines.of("n1 n2 n3")
+        until(lambda: in_use(damaged) == NEWEST_VERSION, LIMIT_S)
         with damaged.client() as kv:
             kv.put("k", "v")
             kv.add_members({"n4": machines.add("n4", "n4").peer})

@@ -34,6 +34,14 @@ def value(machine, key):
         return None if entry is None else entry.value
 
 
+def until_applied(machine):
+    """Wait until a node has applied all acknowledged writes.
+
+    A write through a follower does not ensure this, because the follower relays the leader's reply.
+    """
+    value(machine, "any")
+
+
 class Writer:
     """Writes until stopped, and remembers what was acknowledged."""
 
@@ -93,7 +101,7 @@ def test_two_missing_data_directories_are_not_replaced_by_empty_ones(machines):
     assert "check --data-dir and its volume" in line
     machines["n2"].says("n3 has the data of cluster")
     assert not any(machine.leads_or_follows() for machine in machines.values())
-    found = kvraft("--endpoints", machines["n1"].endpoint, "status")
+    found = kvraft("--endpoints", machines["n1"].endpoint, "status", "--timeout", str(LIMIT_S))
     assert "n3 has the data of cluster" in found.stderr
     refused = kvraft("--endpoints", machines["n1"].endpoint, "begin")
     assert refused.exit_code == 1
@@ -200,6 +208,7 @@ def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):
     with machines["n1"].client() as kv:
         kv.snapshot(backup)
         kv.put("since", "then")
+    until_applied(machines["n3"])
     for machine in machines.of("n1 n2"):
         machine.stop()
         shutil.rmtree(machine.data)
@@ -251,6 +260,7 @@ def test_wrong_names_accepted_by_version_0_1_can_be_corrected(machines):
     """That version stored no names; following the advice leads to the wanted ones."""
     machines.begin()
     put(machines["n1"], "k")
+    until_applied(machines["n1"])
     for machine in machines.values():
         machine.stop()
         for name in ("standing", "committed", "terms"):
@@ -279,7 +289,7 @@ def test_three_of_five_names_make_no_smaller_majority(tmp_path):
         machines["n2"].start(machines.of("n1 n2 n3"))
         put(machines["n2"], "k")
         with machines["n2"].client() as kv:
-            assert kv.status()[0].voters == tuple(machines)
+            assert kv.status(timeout=LIMIT_S)[0].voters == tuple(machines)
     finally:
         machines.end()
 
@@ -326,6 +336,7 @@ def test_a_copied_cluster_with_one_address_of_production_harms_nothing(machines)
 def test_a_copy_becomes_a_cluster_of_its_own(machines):
     machines.begin()
     put(machines["n1"], "k")
+    until_applied(machines["n1"])
     machines["n1"].stop()
     copy = machines.folder / "copy"
     shutil.copytree(machines["n1"].data, copy)
@@ -362,6 +373,7 @@ def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
 
 def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
     machines.begin()
+    until_recorded(machines["n1"])  # the upgrade that allows a rotation would wait for n3
     machines["n3"].stop()
     double = machines.add("new", "n1")
     machines["n1"].copy_to(double)
@@ -371,6 +383,9 @@ def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
         "n1 is not using the data directory that the cluster registered for it: it has a "
         "different disk, or runs on a copy of that directory; stop the node",
     )
+    # The refusal follows the announcement of the new disk IDs, which may not be committed yet.
+    with machines["n1"].client() as kv:
+        until(lambda: [each.name for each in kv.members() if not each.disk_id] == ["n3"])
     double.stop()
     machines["n2"].stop()
     machines["n3"].start(machines.of("n1 n2 n3"))
@@ -416,7 +431,7 @@ def test_old_copies_on_two_nodes_do_not_truncate_the_third_log(machines):
     with machines["n3"].client() as kv:
         for number in range(50):
             kv.put(f"since/{number}", "x")
-        until(lambda: kv.status()[0].applied_index == kv.status()[0].last_index)
+    until_applied(machines["n3"])
     for machine in everyone:
         machine.stop()
     for machine in machines.of("n1 n2"):
@@ -431,6 +446,7 @@ def test_old_copies_on_two_nodes_do_not_truncate_the_third_log(machines):
     ended = stopped(everyone)
     assert not any(machine.leads_or_follows() for machine in everyone)
     for machine in ended:  # as a service manager does, --rejoin in its settings
+        machine.ended()  # a node logs the reason before it exits
         machine.start(everyone, "--rejoin")
         assert machine.ended() == 1
         assert "kvraft resume" in machine.log

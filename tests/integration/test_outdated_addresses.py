@@ -20,6 +20,13 @@ def machines(tmp_path):
     found.end()
 
 
+def begin(machines):
+    """Start the cluster, and wait for the upgrade that allows membership changes."""
+    machines.begin()
+    with machines["n1"].client() as kv:
+        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+
+
 def add(kv, machine):
     kv.add_members({machine.name: machine.peer})
     until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
@@ -32,7 +39,7 @@ def remove_and_wipe(kv, machine):
 
 
 def test_a_former_machine_that_boots_first_and_empty_does_not_take_the_name(machines):
-    machines.begin()
+    begin(machines)
     first = n1, n2, old = machines.of("n1 n2 n3")
     new = machines.add("new", "n3")
     with n1.client() as kv:
@@ -55,7 +62,7 @@ def test_a_former_machine_that_boots_first_and_empty_does_not_take_the_name(mach
 
 
 def test_a_new_node_is_found_by_the_members_when_its_join_addresses_are_dead(machines):
-    machines.begin()
+    begin(machines)
     n1, n2, _ = machines.values()
     never, new = machines.add("never", "n5"), machines.add("n4", "n4")
     with n2.client() as kv:

@@ -52,7 +52,10 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     n3.kill()
     until(lambda: listed(n1)["n3"]["reachable"] is False, LIMIT_S)
 
-    wrong = member(n1, "replace", "n2", n4)
+    # A follower that delays one heartbeat response counts as unreachable, and may be replaced.
+    with n1.client() as kv:
+        (leader,) = until(lambda: {kv.status()[0].leader} & {"n1", "n2"}, LIMIT_S)
+    wrong = member(n1, "replace", leader, n4)
     assert (wrong.exit_code, "--force" in wrong.stderr) == (1, True)
     left = member(n1, "replace", "n3", n4, "--wait", "0")
     assert (left.exit_code, "finishes the replacement by itself" in left.stderr) == (1, True)
@@ -61,7 +64,8 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     for machine in (n1, n2):  # one of them is a follower
         until(lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]), LIMIT_S)
     both = ",".join(each.endpoint for each in (n1, n2))
-    told = CliRunner().invoke(app, ["status", "--endpoints", both]).stderr.splitlines()
+    status = ["status", "--endpoints", both, "--timeout", str(LIMIT_S)]
+    told = CliRunner().invoke(app, status).stderr.splitlines()
     assert len([line for line in told if "warning" in line and "n4" in line]) == 1, told
 
     new.join(n1)

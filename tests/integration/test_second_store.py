@@ -99,7 +99,8 @@ def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(ma
     n1.serve("--single", "--rejoin", "false")
     assert value(n1) == b"v"
     with n1.client() as kv:
-        assert "REJOIN_UNSET_AFTER_GROWTH" in {each.code for each in kv.status()[0].warnings}
+        (status,) = kv.status(timeout=LIMIT_S)
+    assert "REJOIN_UNSET_AFTER_GROWTH" in {each.code for each in status.warnings}
 
     wipe(n1)
     n1.serve("--single", "--rejoin", "false")
