@@ -13,6 +13,7 @@ from waiting import until
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft.cli.admin.readiness import wait_until_ready
+from kvraft.storage.segment import FORMAT, MARK
 from kvraft_client import Client
 
 LEAP = 1 << 32
@@ -43,8 +44,8 @@ def test_a_wiped_disk_without_rejoin_is_refused_by_name(cluster: LocalCluster) -
     try:
         assert process.stderr is not None
         lines = iter(process.stderr.readline, "")
-        line = next(line for line in lines if "--rejoin" in line)
-        assert re.search("n3.*different disk", line)
+        line = next(line for line in lines if "different disk" in line)
+        assert re.search("n3.*different disk.*--rejoin", line)
         with Client(victim.endpoint, timeout=30.0) as client:
             assert client.status()[0].role != "leader"
     finally:
@@ -114,7 +115,7 @@ def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(
     with Client(cluster.endpoints, timeout=20.0) as client:
         for number in range(24):  # more than the log keeps for slow followers
             client.put(f"k/{number}", bytes(900_000))
-        (leads,) = [status.name for status in client.status() if status.role == "leader"]
+        leads = until(lambda: [it.name for it in client.status() if it.role == "leader"], 60.0)[0]
     leader = next(node for node in cluster.nodes if node.name == leads)
     saved = kvraft("snapshot", "save", str(tmp_path / "backup"), "--endpoints", leader.endpoint)
     assert saved.exit_code == 0, saved.stderr
@@ -127,10 +128,11 @@ def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(
 
     local_cluster.start(cluster, rejoin=[victim.name])
 
-    with Client(victim.endpoint, timeout=10.0) as client:
-        until(lambda: client.status()[0].role == "follower", 60.0)
+    with Client(victim.endpoint, timeout=60.0) as client:
+        until(lambda: client.status()[0].role in ("follower", "leader"), 60.0)
         until(lambda: sum(1 for _ in client.list("k/")) == 24, 60.0)
-    assert f"{snapshot} is damaged" in leader.log.read_text()
+    # After an election, another node sends its snapshot, and only the scrubber finds the damage.
+    until(lambda: f"{snapshot} is damaged" in leader.log.read_text(), 120.0)
     assert leader.pid() is not None
 
 
@@ -183,7 +185,7 @@ def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(
         client.snapshot(tmp_path / "unused")
     write(cluster, 20, mark="behind")
     with Client(cluster.endpoints, timeout=20.0) as client:
-        until(lambda: len({node.durable_index for node in client.status()}) == 1, 20.0)
+        until(lambda: len({node.durable_index for node in client.status(timeout=20.0)}) == 1, 20.0)
     refused = kvraft(*words)
     assert (refused.exit_code, "is running" in refused.stderr) == (1, True)
 
@@ -217,8 +219,11 @@ def test_restore_requires_an_empty_directory_and_an_undamaged_file(cluster, tmp_
 def test_a_damaged_log_stops_the_node_with_file_offset_and_advice(cluster) -> None:
     write(cluster, 50)
     node = cluster.nodes[1]
-    kill([node])
     segment = min((node.directory / "data/wal").iterdir())
+    # The node may lag, and damage in its last batch counts as a torn write until a mark follows.
+    marked = re.compile(b"value 49.*" + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
+    until(lambda: marked.search(segment.read_bytes()), 60.0)
+    kill([node])
     content = bytearray(segment.read_bytes())
     content[len(content) // 2] ^= 0x40
     segment.write_bytes(content)

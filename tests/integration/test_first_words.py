@@ -24,7 +24,9 @@ def test_a_node_logs_its_data_directory_and_unknown_variables(tmp_path):
     words = [sys.executable, "-m", "kvraft", "serve"]
     with ForkedNode(words, env=environment, stderr=PIPE, text=True) as node:
         try:
-            first, second = node.stderr.readline(), node.stderr.readline()
+            first = node.stderr.readline()
+            # After a slow start, a warning about the absent peers precedes the first INFO line.
+            second = next(line for line in node.stderr if " WARNING " not in line)
         finally:
             node.terminate()
             node.communicate(timeout=60.0)

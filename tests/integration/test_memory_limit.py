@@ -64,8 +64,8 @@ def fill(cluster: LocalCluster) -> int:
     What reads, frees or keeps alive goes on then.
     """
     count, refusal = 0, ""
-    with Client(cluster.endpoints) as client:
-        lease, lock = client.leases.grant(60.0), client.lock("job").acquire()
+    with Client(cluster.endpoints, timeout=LIMIT_S) as client:
+        lease, lock = client.leases.grant(600.0), client.lock("job").acquire()
         while not refusal:
             assert count * SIZE < MOST, "there was space for everything"
             try:
@@ -73,7 +73,8 @@ def fill(cluster: LocalCluster) -> int:
             except NoSpace as error:
                 refusal = str(error)
         assert f"may use {LIMIT // MIB} MiB" in refusal
-        assert " 100% " in kvraft("status", "--endpoints", cluster.endpoints).stdout
+        status = kvraft("status", "--endpoints", cluster.endpoints, "--timeout", str(LIMIT_S))
+        assert " 100% " in status.stdout
         assert len(client.get("user/000000000").value) == SIZE
         assert client.delete("user/000000000")
         client.leases.keep_alive(lease.lease_id)
@@ -84,7 +85,7 @@ def fill(cluster: LocalCluster) -> int:
 
 def overwrite(cluster: LocalCluster, count: int, mebibytes: int) -> None:
     """Make room for a little, and write that many MiB over what is there."""
-    with Client(cluster.endpoints) as client:
+    with Client(cluster.endpoints, timeout=LIMIT_S) as client:
         for first in (count - 2 * MIB_KEYS, count - MIB_KEYS):
             freed = range(first, first + MIB_KEYS)
             client.txn(then=[operations.delete(f"user/{each:09d}") for each in freed])

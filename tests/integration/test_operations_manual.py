@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from command_line import kvraft
 from forked_node import ForkedNode
+from patience import be_patient
 from released import environment_of
 from waiting import until
 
@@ -204,7 +205,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, monkeypatch):
+    be_patient(monkeypatch)  # several commands act on the status of every node
     found = Site(tmp_path)
     yield found
     found.stop("".join(found.nodes), signal.SIGKILL)
@@ -215,6 +217,7 @@ def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"), LIMIT_S)
     assert "n3 is not reachable" in site.run(STATUS)[1]
     site.begin(BEGIN)
+    site.serves("12")
     site.done("kvraft put k v")
     site.start("3")
     until(lambda: site.run(CAUGHT_UP.replace("0.1:", "0.3:"))[0] == 2, LIMIT_S)
@@ -249,6 +252,7 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     site.done("kvraft put k v")
     site.done(SAVE)
     assert "backup.kvraft is intact: 1 key" in site.done(CHECK)
+    site.serves("2")  # n1 and n3 can commit the write without n2
     site.stop("13", signal.SIGKILL)
     site.done(SAVE_ONE)
     site.stop("2")
@@ -447,6 +451,7 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     site.start("4")
     assert "n4 is a voter; n1 was removed" in site.done(REPLACE_MACHINE)
     assert site.nodes.pop("1").wait(LIMIT_S) == 4
+    site.serves("23")  # a node that has not applied the removal still lists n1
 
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
@@ -455,6 +460,7 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     status, told = site.run(BEGIN_FIRST)
     assert (status, "a cluster that does not include n1" in told) == (1, True), told
     site.stop("2", signal.SIGKILL)
+    site.serves("3")
     assert "v" in site.done("kvraft get k")
 
 

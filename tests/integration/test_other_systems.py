@@ -145,7 +145,8 @@ def test_the_client_commands_work(system):
     system.kvraft(*PATIENT, "import", "-", given=export)
     assert system.kvraft(*PATIENT, "get", key, "--raw") == "a\r\nb"
     assert "version" in system.kvraft(*PATIENT, "get", key)
-    system.kvraft("bench", "--workload", "put", "--callers", "1", "--seconds", "0.5")
+    # The command fails if no write finishes in its time, which must therefore outlast an election.
+    system.kvraft("bench", "--workload", "put", "--callers", "1", "--seconds", "4")
 
     words = [sys.executable, "-m", "kvraft", *PATIENT, "watch", key, "--current"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}

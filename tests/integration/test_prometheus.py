@@ -9,6 +9,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -55,13 +56,18 @@ def observed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 
 def leader_of(cluster: LocalCluster) -> LocalNode:
     with Client(cluster.nodes[0].endpoint) as client:
-        (status,) = client.status()
-    return next(node for node in cluster.nodes if node.name == status.leader)
+        name = until(lambda: client.status()[0].leader, LIMIT_S)
+    return next(node for node in cluster.nodes if node.name == name)
 
 
 def fetch(address: str, path: str) -> str:
     with urllib.request.urlopen(f"http://{address}{path}", timeout=LIMIT_S) as answer:
         return answer.read().decode()
+
+
+def sample_of(node: LocalNode, name: str) -> float:
+    (value,) = re.findall(rf"^kvraft_{name} (\S+)$", fetch(node.http, "/metrics"), re.MULTILINE)
+    return float(value)
 
 
 def hasty_rules() -> str:
@@ -139,23 +145,19 @@ def test_promtool_finds_no_fault_in_the_metrics_of_a_node(observed: LocalCluster
 
 def test_writes_and_backups_appear_in_the_metrics(observed: LocalCluster, tmp_path: Path) -> None:
     """Tests the metrics that need a real node: disk, peers and event loop."""
-    leader = leader_of(observed)
-
-    def sample(name: str) -> float:
-        (value,) = re.findall(
-            rf"^kvraft_{name} (\S+)$", fetch(leader.http, "/metrics"), re.MULTILINE
-        )
-        return float(value)
+    # Only the node that proposed an entry times its commit, and another node may lead by now.
+    proposers = [node for node in observed.nodes if sample_of(node, "commit_seconds_count") >= 1]
+    assert proposers
+    sample = partial(sample_of, proposers[0])
 
     assert sample("leader_changes_total") >= 1
     assert sample("fsync_seconds_count") >= 1
-    assert sample("commit_seconds_count") >= 1
     assert sample("disk_free_bytes") > 0
     until(lambda: 0 < sample("loop_busy_ratio") <= 1, LIMIT_S)
 
     assert sample("last_backup_timestamp_seconds") == 0
     begun = int(time.time())
-    with Client(leader.endpoint) as client:
+    with Client(proposers[0].endpoint, timeout=LIMIT_S) as client:
         client.snapshot(tmp_path / "backup")
     until(lambda: sample("last_backup_timestamp_seconds") >= begun, LIMIT_S)
     until(lambda: sample("last_snapshot_timestamp_seconds") >= begun, LIMIT_S)
@@ -202,8 +204,12 @@ def test_an_alert_names_the_dead_node(observed: LocalCluster, prometheus: str) -
     until(lambda: json.loads(fetch(prometheus, query))["data"]["result"], LIMIT_S)
     assert "KvraftPeerDown" not in firing(prometheus)
 
-    kill([victim])
-    until(lambda: "KvraftPeerDown" in firing(prometheus), LIMIT_S)
+    def peer_down_with_a_quorum() -> dict[str, str] | None:
+        """With the shortened rules, any election briefly raises the other two alerts."""
+        alerts = firing(prometheus)
+        lacks_quorum = {"KvraftNoLeader", "KvraftQuorumLost"} & alerts.keys()
+        return None if lacks_quorum else alerts.get("KvraftPeerDown")
 
-    assert firing(prometheus)["KvraftPeerDown"]["peer"] == victim.name
-    assert not {"KvraftNoLeader", "KvraftQuorumLost"} & firing(prometheus).keys()
+    kill([victim])
+
+    assert until(peer_down_with_a_quorum, LIMIT_S)["peer"] == victim.name

@@ -92,7 +92,8 @@ def test_the_measurements_of_your_own_cluster_run(module_cluster, tmp_path):
 
 
 def test_the_counters_that_the_manual_names_exist(module_cluster, tmp_path):
-    told = json.loads(run_shell(["kvraft", "status", "-o", "json"], module_cluster, tmp_path))
+    words = ["kvraft", "status", "-o", "json", "--timeout", "60"]
+    told = json.loads(run_shell(words, module_cluster, tmp_path))
     counters = set(told["nodes"][0]["counters"])
     table = re.findall(r"^\| (`[a-z_`, ]+`) \|", MONITORING.split("| Counter |")[1], re.MULTILINE)
     shown = {name for row in table for name in re.findall(r"`([a-z_]+)`", row)}

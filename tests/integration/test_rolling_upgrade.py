@@ -2,6 +2,7 @@
 
 import pytest
 from machines import LIMIT_S, Machine, Machines
+from patience import be_patient
 from released import environment_of
 from traffic import Traffic
 from waiting import until
@@ -54,8 +55,8 @@ def replace(machines: Machines, machine: Machine, environment: dict[str, str] | 
 
 
 def in_use(machine: Machine) -> int | None:
-    with machine.client(5.0) as kv:
-        return kv.status()[0].command_version
+    with machine.client() as kv:
+        return kv.status(timeout=LIMIT_S)[0].command_version
 
 
 @pytest.mark.parametrize("turn", [0, 1, 2], ids=["leader first", "leader second", "leader last"])
@@ -104,8 +105,7 @@ def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
     until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
     with lost.client() as kv:
         assert kv.get("k").value == b"v"
-        (status,) = kv.status()
-        assert status.role in ("leader", "follower")
+        until(lambda: kv.status()[0].role in ("leader", "follower"), LIMIT_S)
         new = machines.add("n4", "n4")
         new.join(lost)
         kv.add_members({"n4": new.peer})
@@ -161,12 +161,13 @@ def refuse_writes(kv: Client, mark: str) -> None:
 
 
 @pytest.mark.parametrize("release", ["0.2", "0.3"])
-def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release):
+def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release, monkeypatch):
     machines = mixed(release, "n2 n3")
     traffic = Traffic(",".join(machine.endpoint for machine in machines.values()), pause_s=0.2)
     try:
         for machine in machines.of("n1 n2"):  # each version answers, and all three apply
-            with machine.client() as kv:
+            with machine.client() as kv, monkeypatch.context() as patch:
+                be_patient(patch)  # the retry of a slow attempt would get a replayed refusal
                 refuse_writes(kv, machine.name)
                 hashes = kv.state_hash()
                 assert (len(hashes.hashes), hashes.is_equal) == (3, True)

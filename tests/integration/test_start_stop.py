@@ -339,8 +339,9 @@ def test_a_failed_start_leaves_usable_nodes_or_none(idle_cluster) -> None:
         assert [node.pid() is not None for node in idle_cluster.nodes] == left
 
 
-def test_the_cluster_command_in_a_folder_with_spaces(tmp_path) -> None:
+def test_the_cluster_command_in_a_folder_with_spaces(tmp_path, monkeypatch) -> None:
     """From a relative path, and stopped from elsewhere."""
+    monkeypatch.setattr(local_cluster, "HTTP_WAIT_S", 60.0)  # a slow n1 would be passed over
     home = tmp_path / "a folder"
     home.mkdir()
     base = str(free_base_port(3, PORT_STEP))

@@ -16,6 +16,8 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
 SHARED_MEMORY = Path("/dev/shm")
+PATIENT = ("--timeout", "60")
+"""By default, `kvraft status` leaves out a node that does not respond within a second."""
 
 
 @pytest.mark.skipif(file_system(SHARED_MEMORY) != "tmpfs", reason="there is no tmpfs")
@@ -24,7 +26,7 @@ def test_a_data_directory_on_tmpfs_is_reported_in_the_status_and_the_log():
         cluster = local_cluster.describe(Path(folder), 1, free_base_port(1, PORT_STEP))
         try:
             start(cluster)
-            status = kvraft("status", "--endpoints", cluster.endpoints)
+            status = kvraft("status", "--endpoints", cluster.endpoints, *PATIENT)
         finally:
             local_cluster.stop(list(cluster.nodes))
         log = cluster.nodes[0].log.read_text()
@@ -36,7 +38,7 @@ def test_a_data_directory_on_tmpfs_is_reported_in_the_status_and_the_log():
 
 def test_a_limit_below_the_present_use_is_reported_until_the_use_falls(cluster):
     def run(*words):
-        result = kvraft(*words, "--endpoints", cluster.endpoints)
+        result = kvraft(*words, "--endpoints", cluster.endpoints, *PATIENT)
         assert result.exit_code == 0, result.output
         return result
 
@@ -50,7 +52,7 @@ def test_a_limit_below_the_present_use_is_reported_until_the_use_falls(cluster):
         changed = run("limits", "set", "leases=2", "-o", "json")
         assert warning in changed.stderr
         assert json.loads(changed.stdout)["limits"][0]["used"] == 3
-        assert warning in run("status").stderr
+        until(lambda: warning in run("status").stderr)  # only a leader reports it
 
         kv.leases.revoke(leases[0].lease_id)
-        assert "leases" not in run("status").stderr
+        until(lambda: "leases" not in run("status").stderr)
