@@ -3,6 +3,7 @@
 This module does not import typer, because a node must run without the `cli` extra.
 """
 
+import gc
 import logging
 import os
 import signal
@@ -31,12 +32,16 @@ def main(arguments: Sequence[str]) -> int:
     except ConfigError as error:
         print(f"kvraft serve: {error}", file=sys.stderr)  # noqa: T201 - no logging is set up yet
         return 1
+    gc.disable()  # the imports leave little garbage, and collections would slow them by a tenth
     try:
         from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
         text = f"kvraft serve: {error.name} is not installed: pip install 'kvraft[server]'"
         print(text, file=sys.stderr)  # noqa: T201
         return 1
+    finally:
+        gc.freeze()
+        gc.enable()
     for sentence in (*misspelt(os.environ), *unused_tls(os.environ, config)):
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
     logging.getLogger("kvraft").addHandler(_DataDirectoryLogger(config.data_dir))
