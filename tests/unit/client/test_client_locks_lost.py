@@ -2,6 +2,7 @@
 
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
@@ -56,6 +57,20 @@ def test_a_lock_is_lost_when_its_lease_ends(start):
             assert kv.metrics().locks_lost == 1
         assert lock.phase is Phase.LOST
     assert node.named("CheckFence") == []
+
+
+def test_a_lock_is_not_held_while_another_thread_reports_the_loss_of_its_lease(start):
+    with Client(start().endpoint) as kv, kv.lease(ttl=60.0) as lease, ThreadPoolExecutor(1) as pool:
+        held = []
+        # This callback runs before the lock's own, which is registered later.
+        lease.on_over(lambda: held.append(pool.submit(lambda: lock.held).result()))
+        with kv.lock("jobs/1", lease=lease) as lock:
+            lease.ended()
+            assert held == [False]
+            with pytest.raises(LockLost):
+                lock.check()
+        with pytest.raises(LeaseLost):
+            lease.check()
 
 
 def test_a_lock_is_lost_by_the_clock_of_the_client_without_an_answer(start):
