@@ -1,7 +1,7 @@
 """A local cache of the keys under a prefix, kept up to date by a watch."""
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from math import inf, isfinite
 from os import getpid
 from threading import Condition, RLock, Thread
@@ -231,8 +231,18 @@ class Settings(Mapping[str, str]):
     def __repr__(self) -> str:
         return f"Settings({self._copy.prefix!r})"
 
+    def items(self) -> ItemsView[str, str]:
+        """Return the names and values of `all()`, which later changes do not affect."""
+        return self.all().items()
+
+    def values(self) -> ValuesView[str]:
+        """Return the values of `all()`, which later changes do not affect."""
+        return self.all().values()
+
     def all(self) -> Mapping[str, str]:
         """Return all settings at one store revision, so that related settings are consistent.
+
+        Prefer this method to `dict(settings)`, which reads each setting separately.
 
         Raises:
             Unavailable: The settings were never loaded, and there is no `fallback`.

@@ -37,6 +37,17 @@ def test_they_are_read_like_a_dictionary_and_follow_every_change(settings, kv):
     assert settings.cut_off_s == 0
 
 
+@pytest.mark.parametrize("view", ["items", "values"])
+def test_a_key_can_be_deleted_during_an_iteration(settings, kv, view):
+    kv.put("shop/size", "9")
+    expected = list(getattr({"colour": "blue", "size": "9"}, view)())
+    iterator = iter(getattr(settings, view)())
+    first = next(iterator)
+    kv.delete("shop/size")
+    until(lambda: "size" not in settings)
+    assert [first, *iterator] == expected
+
+
 @pytest.mark.parametrize(
     ("getter", "valid", "invalid"),
     [
