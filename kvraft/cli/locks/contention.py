@@ -62,11 +62,12 @@ def _live(kv: "Client", limit: int, interval_s: float) -> None:
 
     def exit_at_once(*_signal: object) -> None:
         # Exit directly, because a KeyboardInterrupt in a gRPC call can make the channel hang.
-        live.stop()
-        sys.stdout.flush()
+        # The signal may have interrupted a write, so the buffer of sys.stdout cannot be used.
+        os.write(sys.stdout.fileno(), b"\n")
         os._exit(0)
 
     with Live(_tables(kv.contention(limit=limit)), auto_refresh=False) as live:
+        live.console.show_cursor()
         before = signal.signal(signal.SIGINT, exit_at_once)
         try:
             while True:

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from kvraft.v1 import lock_pb2
 from kvraft_client import Lock
 
 SHOW = 'import os; print(os.environ["KVRAFT_LOCK"], os.environ["KVRAFT_FENCE"])'
+HIDE_CURSOR, SHOW_CURSOR = b"\x1b[?25l", b"\x1b[?25h"
 
 until = partial(waiting.until, limit_s=60.0)
 
@@ -303,15 +305,34 @@ def test_contention(kvraft, node):
         assert found["locks"][0]["hold_ms"]["p50"] is None
 
 
-def test_contention_goes_on_until_ctrl_c(node, monkeypatch):
+SIGNAL_IN_A_WRITE = """
+import io, signal, sys
+from kvraft.cli.main import main
+
+class Terminal(io.FileIO):
+    frames = 0
+
+    def write(self, data):
+        self.frames += b"40.0%" in bytes(data)
+        if self.frames == 3:
+            signal.raise_signal(signal.SIGINT)
+        return super().write(data)
+
+sys.stdout = io.TextIOWrapper(io.BufferedWriter(Terminal(1, "w")))
+main()
+"""
+
+
+@pytest.mark.parametrize("during", ["call", "write"])
+def test_contention_goes_on_until_ctrl_c(node, during):
     """Live, on a terminal."""
     node.store.contention = SEEN
     # Nobody reads the terminal meanwhile, and a few more frames would fill it.
     node.script["Contention"] = [None] * 3 + [node.hang] * 1_000
-    words = ["contention", "--interval", "0.05", "--timeout", "60"]
+    program = ["-m", "kvraft.cli.main"] if during == "call" else ["-c", SIGNAL_IN_A_WRITE]
     primary, secondary = os.openpty()
     process = subprocess.Popen(
-        [sys.executable, "-m", "kvraft.cli.main", *words],
+        [sys.executable, *program, "contention", "--interval", "0.05", "--timeout", "60"],
         stdin=secondary,
         stdout=secondary,
         stderr=subprocess.PIPE,
@@ -319,10 +340,17 @@ def test_contention_goes_on_until_ctrl_c(node, monkeypatch):
     )
     os.close(secondary)
     try:
-        until(lambda: len(node.named("Contention")) > 3)
-        process.send_signal(signal.SIGINT)
+        if during == "call":
+            until(lambda: len(node.named("Contention")) > 3)
+            process.send_signal(signal.SIGINT)
         assert process.wait(60) == 0
-        assert b"40.0%" in os.read(primary, 1 << 16)
+        shown = b""
+        with suppress(OSError):  # the end of a terminal's output
+            while part := os.read(primary, 1 << 16):
+                shown += part
+        assert b"40.0%" in shown
+        assert shown.rindex(SHOW_CURSOR) > shown.rindex(HIDE_CURSOR)
+        assert shown.endswith(b"\n")
     finally:
         process.kill()
         process.communicate()
