@@ -71,10 +71,9 @@ def test_a_write_into_a_dead_connection_is_applied_once(cluster):
         kv.update("count", "value += 1")
         relay.silent.add(leader.endpoint)
         clock.ahead_s += 1
-        attempts = kv.metrics().attempts
 
         def kill_once_sent():
-            until(lambda: kv.metrics().attempts > attempts)
+            until(lambda: b"count" in relay.dropped)
             kill([leader])
 
         killer = threading.Thread(target=kill_once_sent)

@@ -13,6 +13,7 @@ class SharedAddress:
         self.offer(*endpoints)
         self.silent = set()
         """The endpoints whose traffic is dropped."""
+        self.dropped = b""
         self.dialed = []
         """The endpoint of every connection so far."""
         self.open = {}
@@ -54,7 +55,9 @@ class SharedAddress:
     async def _pass_on(self, reader, writer, endpoint):
         with closing(writer), suppress(OSError):
             while data := await reader.read(1 << 16):
-                if endpoint not in self.silent and not writer.is_closing():
+                if endpoint in self.silent:
+                    self.dropped += data
+                elif not writer.is_closing():
                     writer.write(data)
 
     async def _close(self):

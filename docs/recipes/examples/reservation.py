@@ -13,7 +13,7 @@ with Client(ENDPOINTS) as kv:
     rooms = Reservations(kv, "example/rooms", capacity=2)
     print("order 1 is held:", rooms.hold("order-1", ttl=60.0))
     print("order 1 is paid:", rooms.confirm("order-1"))
-    print("order 2 is held:", rooms.hold("order-2", ttl=1.0))
+    print("order 2 is held:", rooms.hold("order-2", ttl=3.0))
     print("order 3 is held:", rooms.hold("order-3", ttl=60.0))
     while not rooms.hold("order-3", ttl=60.0):
         time.sleep(0.2)
