@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.admin.moves import confirm_move
+from kvraft.cli.admin.status import require_answer
 from kvraft.cli.ui.exit_status import INTERRUPTED, asking, failure, note, tell
 from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings
@@ -159,7 +160,7 @@ def remove_member(
     with settings.client() as kv:
         before = _members(kv)
         if not force and not all(map(_checks_removals, before.values())):
-            _check_removal(before, name, _unreachable(kv))
+            _check_removal(before, name, _unreachable(settings, kv))
         found = _remove(settings, kv, name, before, single=single, force=force)
     _print_result(settings, f"{name} was {'' if name in before else 'already '}removed", found)
 
@@ -250,7 +251,7 @@ def _replace_in_steps(
     The leader promotes a learner without this command, so an unreachable member is removed first.
     """
     ((name, address),) = new.items()
-    down = _unreachable(kv)
+    down = _unreachable(settings, kv)
     _check_replacement(found, old, name, address, down)
     goes = old in found and (old, found[old].peer_address) != (name, address)
     if goes and not force:
@@ -265,13 +266,14 @@ def _replace_in_steps(
     return found
 
 
-def _unreachable(kv: "Client") -> set[str]:
+def _unreachable(settings: Settings, kv: "Client") -> set[str]:
     """Return the members with which the best informed node is not in contact."""
-    nodes = [node for node in kv.status() if node.error is None]
-    best = max(nodes, key=lambda it: (it.quorum_reachable, it.role == "leader"), default=None)
+    require_answer(statuses := settings.statuses(kv))
+    nodes = [node for node in statuses if node.error is None]
+    best = max(nodes, key=lambda it: (it.quorum_reachable, it.role == "leader"))
     return {
         peer.name
-        for peer in (() if best is None else best.peers)
+        for peer in best.peers
         if not peer.connected or (peer.contact_age_ms or 0) > SILENT_MS
     }
 

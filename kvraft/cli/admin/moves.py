@@ -30,7 +30,7 @@ def confirm_move(
     moved node must be among the endpoints. The command can be repeated.
     """
     with settings.client() as kv:
-        statuses = kv.status()
+        statuses = settings.statuses(kv)
     endpoints = {name: _endpoint_of(name, statuses) for name in names_in(names)}
     for name, endpoint in endpoints.items():
         with replace(settings, endpoints=endpoint).client() as kv:

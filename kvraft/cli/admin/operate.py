@@ -116,7 +116,7 @@ def bootstrap(
     While a member's host name does not resolve, the command waits for up to 60 seconds.
     """
     with settings.client() as kv:
-        _refuse_second_store(statuses := kv.status())
+        _refuse_second_store(statuses := settings.statuses(kv))
         bootstrap_after_dns(kv, statuses, names_in(without or ()), timeout=settings.timeout)
     print_done(
         settings,
@@ -248,7 +248,7 @@ def upgrade(
             text = "upgrade held" if step is Step.HOLD else "upgrade hold released"
             print_done(settings, text, {"held": step is Step.HOLD})
             return
-        nodes = kv.status()
+        nodes = settings.statuses(kv)
     require_answer(nodes)
     versions = sorted({node.command_version for node in nodes if node.command_version})
     waits = list(dict.fromkeys(line for node in nodes for line in node.upgrade_waits_for))

@@ -65,7 +65,7 @@ def status(
 
 def _statuses(settings: Settings) -> list[NodeStatus]:
     with settings.client() as kv:
-        return kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
+        return settings.statuses(kv)
 
 
 def _other_endpoints(settings: Settings, nodes: Sequence[NodeStatus]) -> list[str]:

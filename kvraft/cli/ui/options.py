@@ -25,7 +25,7 @@ from kvraft.cli.ui.reachability import (
 )
 
 if TYPE_CHECKING:
-    from kvraft_client import AsyncClient, Client
+    from kvraft_client import AsyncClient, Client, NodeStatus
 
 CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
 AROUND = " \t\r\n\"'"
@@ -151,6 +151,10 @@ class Settings:
         from kvraft_client import AsyncClient  # noqa: PLC0415
 
         return AsyncClient(self._endpoints(), **self._reached())
+
+    def statuses(self, kv: "Client") -> "list[NodeStatus]":
+        """Return each endpoint's status. Without --timeout, an endpoint gets one second."""
+        return kv.status() if self.timeout is None else kv.status(timeout=self.timeout)
 
     def explain(self, error: BaseException) -> None:
         """If no node is listening, replace an Unreachable error's message with advice."""

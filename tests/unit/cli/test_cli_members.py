@@ -8,6 +8,7 @@ from fake_members import FakeCluster
 from fake_node import NO_QUORUM, bare, deny, lost
 
 from kvraft.cli.admin import members
+from kvraft_client import Client, NodeStatus
 
 N4, N5 = "n4=n4.test:4380", "n5=n5.test:4380"
 SILENT = deny(grpc.StatusCode.UNAVAILABLE, "MEMBER_SILENT", message="n2 is silent")
@@ -180,6 +181,25 @@ def test_remove_notes_an_even_number(kvraft, node):
     assert (first.stdout, second.stdout) == ("n3 was removed\n", "n2 was removed\n")
     assert ("has 2 voters" in first.stderr, second.stderr) == (True, "")
     assert [each.allow_single for each in node.named("RemoveMember")] == [False, True]
+
+
+@pytest.mark.parametrize("words", [("remove", "n3"), ("replace", "n3", N4)])
+def test_an_old_cluster_keeps_its_members_while_their_health_is_unknown(
+    kvraft, cluster, node, monkeypatch, words
+):
+    """A leader of release 0.3 does not check a removal, so the command must check it."""
+    limits = []
+
+    def without_response(_kv, *, timeout):
+        limits.append(timeout)
+        return [NodeStatus(node.endpoint, error="the deadline has passed")]
+
+    monkeypatch.setattr(Client, "status", without_response)
+
+    result = kvraft("member", *words, "--timeout", "20")
+
+    assert (result.exit_code, "no endpoint responded" in result.stderr) == (1, True)
+    assert (limits, cluster.changes) == ([20.0], [])
 
 
 def test_remove_goes_on_if_its_endpoint_ends_before_the_answer(kvraft, cluster, node):
