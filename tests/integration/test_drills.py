@@ -152,13 +152,6 @@ BROKEN = {
 """What the store's side does, done as the naive program does it."""
 
 
-@pytest.fixture
-def _patient_east(monkeypatch):
-    """The split-brain drill uses its short timeout also for calls that must succeed."""
-    monkeypatch.setattr(split_brain, "EAST_TIMEOUT_S", 4.0)
-
-
-@pytest.mark.usefixtures("_patient_east")
 @pytest.mark.parametrize("broken", BROKEN)
 def test_a_drill_fails_if_the_store_makes_the_naive_mistake(broken, environment, monkeypatch):
     module, replaced = BROKEN[broken]
@@ -197,7 +190,6 @@ CAUTIOUS = {
 }
 
 
-@pytest.mark.usefixtures("_patient_east")
 @pytest.mark.parametrize("cautious", CAUTIOUS)
 def test_a_drill_fails_if_the_naive_program_succeeds(cautious, environment, monkeypatch):
     module, replaced = CAUTIOUS[cautious]

@@ -59,10 +59,7 @@ class Environment:
     def leader(self) -> str:
         """Wait for a leader and return its name."""
         self.cluster.wait_ready()
-        leader = self.cluster.leader()
-        if leader is None:
-            raise RuntimeError("the cluster lost its leader just after it became ready")
-        return leader
+        return self._elected(self.cluster.names, "a leader")[0]
 
     @contextlib.contextmanager
     def replies_lost(self, first: str) -> Iterator[None]:
@@ -102,13 +99,16 @@ class Environment:
         waited.
         """
         others = [each for each in self.cluster.names if each != name]
+        return self._elected(others, f"a leader other than {name}")
+
+    def _elected(self, among: Sequence[str], what: str) -> tuple[str, float]:
         leaders: list[str | None] = []
 
         def leads() -> bool:
-            leaders.append(self.cluster.leader(others))
+            leaders.append(self.cluster.leader(among))
             return leaders[-1] is not None
 
-        took = self.cluster.wait(leads, ELECTION_SECONDS, f"a leader other than {name}")
+        took = self.cluster.wait(leads, ELECTION_SECONDS, what)
         return str(leaders[-1]), took
 
     @contextlib.contextmanager

@@ -24,6 +24,8 @@ EAST_TIMEOUT_S = 0.7
 """Timeout of the client that is connected to the isolated leader. Once the other nodes have elected
 a new leader, the isolated leader notices within 0.5 s that it has lost its quorum.
 """
+TIMEOUT_S = 5.0
+"""Timeout of that client's calls that need no quorum, or are made outside the partition."""
 
 MaySell = Callable[[Client, str], bool]
 
@@ -43,7 +45,7 @@ class _Sides:
 def run(out: Output, environment: Environment) -> None:
     """Isolate the leader, sell orders on both sides, heal the partition, and compare the nodes."""
     with _sides(environment) as sides:
-        sides.east.put(KEY, "east")
+        sides.east.put(KEY, "east", timeout=TIMEOUT_S)
         out.act("the leader is cut off, and the other nodes elect a new leader")
         with environment.isolated(sides.old_leader):
             out.say("the network", f"cuts {sides.old_leader}, the leader, off from its peers")
@@ -92,7 +94,7 @@ def _sides(environment: Environment) -> Iterator[_Sides]:
 
 def naive_may_sell(side: Client, name: str) -> bool:
     """Whether the store names this side as primary, according to a possibly stale local read."""
-    entry = side.get(KEY, consistency="serializable")
+    entry = side.get(KEY, consistency="serializable", timeout=TIMEOUT_S)
     return entry is not None and entry.value.decode() == name
 
 
@@ -151,7 +153,8 @@ def _compare(
     """Return the number of lost writes, and the number of distinct state hashes among the nodes."""
     took = environment.cluster.wait_ready()
     out.say("the cluster", f"follows one leader again after {took:.2f} s")
-    found = {each.key: each.mod_revision for each in sides.east.list("west/order/", timeout=5.0)}
+    orders = sides.east.list("west/order/", timeout=TIMEOUT_S)
+    found = {each.key: each.mod_revision for each in orders}
     lost = len(written.items() - found.items())
     out.say("east", f"reads {len(found)} orders of the west")
     digests = {each.digest for each in sides.west.state_hash().hashes}
