@@ -136,9 +136,11 @@ def test_users_text_is_never_markup() -> None:
     """A folder `[/x]` would end in an error, and `:key:` would become a picture."""
     makers = {"Console": {"markup", "emoji"}, "TextColumn": {"markup"}}
     for path in tracked(".py"):
-        if name_of(path).startswith(("tests/", "benchmarks/")):
+        source = path.read_text()
+        is_output = any(f"{name}(" in source for name in makers)
+        if not is_output or name_of(path).startswith(("tests/", "benchmarks/")):
             continue
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
                 off = {each.arg for each in node.keywords if ast.unparse(each.value) == "False"}
                 missing = makers.get(node.func.id, set()) - off

@@ -56,6 +56,7 @@ async def test_certificates_are_looked_at_twice_within_the_two_seconds_of_the_ma
     assert 2 * POLL_S < 2
 
 
+@pytest.mark.slow
 async def test_no_call_fails_while_certificates_are_replaced(machines, tmp_path):
     clients, peers = (tmp_path / name for name in ("clients", "peers"))
     clients.mkdir()

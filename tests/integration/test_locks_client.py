@@ -237,6 +237,7 @@ def test_elections_and_jobs(module_cluster: LocalCluster) -> None:
         assert len(runs) == 1
 
 
+@pytest.mark.slow
 def test_the_command_line(module_cluster: LocalCluster) -> None:
     there = {"KVRAFT_ENDPOINTS": module_cluster.endpoints}
     inner = f'"{sys.executable}" -m kvraft'

@@ -35,6 +35,7 @@ def test_a_node_with_a_certificate_of_another_authority_logs_the_reason(
     machine.says("WARNING", "reject this node's TLS certificate", "unable to get local issuer")
 
 
+@pytest.mark.slow
 def test_a_cluster_serves_while_tls_between_its_nodes_is_switched_on(machines, secured):
     machines.begin()
     written = 0

@@ -161,6 +161,7 @@ def refuse_writes(kv: Client, mark: str) -> None:
 
 
 @pytest.mark.parametrize("release", ["0.2", "0.3"])
+@pytest.mark.slow
 def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release, monkeypatch):
     machines = mixed(release, "n2 n3")
     traffic = Traffic(",".join(machine.endpoint for machine in machines.values()), pause_s=0.2)

@@ -95,6 +95,7 @@ def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_pa
         ("LOCK/file", "failed", ""),
     ],
 )
+@pytest.mark.slow
 def test_the_advice_for_a_single_node_does_not_depend_on_its_path(tmp_path, file, fact, advice):
     data = tmp_path / "a; b --rejoin"
     (data / file).parent.mkdir(parents=True)

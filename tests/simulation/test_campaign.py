@@ -59,6 +59,7 @@ def test_random_seeds_detect_a_missing_guard(mutant):
     assert run is not None
 
 
+@pytest.mark.slow
 def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
     one, other = played(3), played(4)
     assert one.trace != other.trace
@@ -74,6 +75,7 @@ def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypa
     assert alone == shared
 
 
+@pytest.mark.slow
 def test_an_exception_in_the_simulator_is_a_violation(monkeypatch):
     def broken(_self):
         raise KeyError("C")
@@ -91,6 +93,7 @@ def test_a_campaign_keeps_no_log_of_a_valid_run(played):
     assert (small.operations, small.trace) == (run.operations, run.trace)
 
 
+@pytest.mark.slow
 def test_the_log_of_a_failed_run_ends_at_the_violation(played):
     run = played(1, mutant="hold_acks_for_disk")
     end = run.violations[0].time

@@ -83,6 +83,7 @@ def test_a_disk_that_fills_up_loses_nothing(subject):
         promised.check(disk)
 
 
+@pytest.mark.slow
 def test_the_same_seed_explores_the_same_states():
     counts = []
     for _ in range(2):
@@ -284,6 +285,7 @@ SEEDED_BUGS = {
 
 
 @pytest.mark.parametrize("bug", SEEDED_BUGS)
+@pytest.mark.slow
 def test_the_enumeration_detects_each_seeded_bug(bug, monkeypatch):
     subject, seed_bug = SEEDED_BUGS[bug]
     seed_bug(monkeypatch)

@@ -144,6 +144,7 @@ def test_random_changes_detect_a_missing_safety_check(mutant, kinds):
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 16])
+@pytest.mark.slow
 def test_random_changes_under_faults_break_nothing(seed):
     run = run_seed(seed, workload=MEMBERS)
 

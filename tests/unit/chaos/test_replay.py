@@ -385,6 +385,7 @@ def test_a_malformed_answer_is_one_line_of_error(answer, words):
         judged(recorder.events)
 
 
+@pytest.mark.slow
 def test_a_hundred_thousand_events_take_seconds():
     recorder, log = Recorder(), []
     for number in range(25_000):

@@ -292,6 +292,7 @@ def test_ctrl_c_says_how_far_it_came(begin, node, tmp_path):
     assert (process.communicate(timeout=60)[1], process.returncode) == (told, 130)
 
 
+@pytest.mark.slow
 def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
     programs = {
         "consul": f"[ $2 = export ] || exec cat > out; cat <<'END'\n{json.dumps(CONSUL[:1])}\nEND",

@@ -52,6 +52,7 @@ OUTER = {
 
 
 @pytest.mark.parametrize("outer", OUTER)
+@pytest.mark.slow
 def test_a_nested_write_is_possible_at_any_step_of_another_call(start, outer):
     """As from a finaliser that the garbage collector runs during a call."""
     node = start()

@@ -13,6 +13,7 @@ INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.slow
 def test_each_function_takes_what_it_took(release, tmp_path):
     asked = subprocess.run(
         [sys.executable, signatures.__file__],

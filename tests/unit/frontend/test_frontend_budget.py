@@ -49,6 +49,7 @@ def allocations():
 # -- Back-pressure
 
 
+@pytest.mark.slow
 async def test_500_unread_responses_of_a_megabyte_all_arrive_later(tls):
     count = 50 if tls else 500
     async with serving(tls, buffer_bytes=BUDGET) as served:
@@ -252,6 +253,7 @@ HOARDS = {
 
 
 @pytest.mark.parametrize(("frames", "count"), HOARDS.values(), ids=HOARDS)
+@pytest.mark.slow
 async def test_no_memory_escapes_the_budget(frames, count):
     async with serving(buffer_bytes=3 << 19) as served:
         served.put(b"k", bytes(1 << 20))
