@@ -69,8 +69,8 @@ containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -v tests/containers
 
-versions: ## run the fast tests with the oldest and newest dependencies, and with every installed Python
-	@scripts/versions.sh
+versions: ## run the fast tests with the oldest and the newest Python and dependencies; PYTHONS=python3.12 adds others
+	@scripts/versions.sh $(PYTHONS)
 
 # Tests take longer where every line is watched; none may fail for that.
 coverage: ## check that the tests cover every branch of kvraft/core

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs the fast tests across the dependency versions that pyproject.toml allows, ignoring constraints.txt: the
-# newest dependencies with every installed Python from 3.11 on, and the oldest dependencies with the oldest Python.
+# newest dependencies with the newest installed Python, and the oldest dependencies with the oldest Python from 3.11 on.
+# Arguments name further Pythons, such as python3.12, to test with the newest dependencies.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -34,18 +35,20 @@ generated_code=tests/test_protos.py::test_the_generated_code_runs_without_a_warn
 first=
 for name in python3.11 python3.12 python3.13 python3.14; do
     if PYENV_VERSION=$installed "$name" -c '' 2>/dev/null; then
-        first=${first:-$name}
-        check "$name" newest
+        first=${first:-$name} last=$name
     fi
 done
 if [ -z "$first" ]; then
     echo "kvraft: no python3.11 or newer on PATH" >&2
     exit 1
 fi
-echo "== one cluster with the first and the last Python"
-"$environment/bin/python" tests/support/two_pythons.py "build/versions/$first-newest/bin/python"
+for name in "$@" "$last"; do
+    check "$name" newest
+done
 grep -oE '"[A-Za-z-]+>=[0-9.b]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/versions/oldest.txt
 check "$first" oldest -c build/versions/oldest.txt
+echo "== one cluster with the oldest and the newest Python"
+"build/versions/$last-newest/bin/python" tests/support/two_pythons.py "$environment/bin/python"
 echo "== the schedulers beside the oldest APScheduler and Celery"
 KVRAFT_TEST_HISTORIES=160 "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider \
     tests/frameworks/test_schedulers_beside_the_originals.py

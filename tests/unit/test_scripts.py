@@ -110,24 +110,25 @@ esac
 """
 
 
-def test_the_newest_versions_meet_every_python_and_the_oldest_the_first(checkout: Path) -> None:
+@pytest.mark.parametrize("further", [[], ["python3.13"]])
+def test_the_oldest_and_the_newest_versions_are_tested(checkout: Path, further: list[str]) -> None:
     programs = checkout.parent / "bin"
     programs.mkdir()
     for name in ("dirname", "grep", "sed", "paste", "mkdir", "cp"):
         (programs / name).symlink_to(str(shutil.which(name)))
-    for name in ("python3.12", "python3.13"):
+    for name in ("python3.12", "python3.13", "python3.14"):
         (programs / name).write_text(OTHER_PYTHON)
         (programs / name).chmod(0o755)
     (checkout / "pyproject.toml").write_text(DEPENDENCIES)
-    command = [str(shutil.which("sh")), "scripts/versions.sh"]
+    command = [str(shutil.which("sh")), "scripts/versions.sh", *further]
     subprocess.run(command, check=True, cwd=checkout, env={"PATH": str(programs)})
 
     asked = [line.split() for line in (checkout / "asked").read_text().splitlines()]
     tested = [Path(words[0]).parts[-3] for words in asked if words[2] == "pytest"]
     oldest_with_protobuf_6 = "python3.12-oldest"
     assert tested == [
-        "python3.12-newest",
-        "python3.13-newest",
+        *(f"{name}-newest" for name in further),
+        "python3.14-newest",
         "python3.12-oldest",
         "python3.12-oldest",  # the schedulers
         "python3.12-oldest",  # OpenTelemetry
