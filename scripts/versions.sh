@@ -50,7 +50,7 @@ check "$first" oldest -c build/versions/oldest.txt
 echo "== one cluster with the oldest and the newest Python"
 "build/versions/$last-newest/bin/python" tests/support/two_pythons.py "$environment/bin/python"
 echo "== the schedulers beside the oldest APScheduler and Celery"
-KVRAFT_TEST_HISTORIES=160 "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider \
+KVRAFT_TEST_HISTORIES=${KVRAFT_TEST_HISTORIES:-160} "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider \
     tests/frameworks/test_schedulers_beside_the_originals.py
 echo "== the spans and histograms with the oldest OpenTelemetry"
 "$environment/bin/python" -m pip install -q --disable-pip-version-check -c build/versions/oldest.txt opentelemetry-sdk
