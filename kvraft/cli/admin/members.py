@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.admin.moves import confirm_move
-from kvraft.cli.admin.status import require_answer
 from kvraft.cli.ui.exit_status import INTERRUPTED, asking, failure, note, tell
 from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings
@@ -26,7 +25,7 @@ from kvraft_client.errors import (
     Unavailable,
     UpgradePending,
 )
-from kvraft_client.values import Member
+from kvraft_client.values import Member, NodeStatus
 
 if TYPE_CHECKING:
     from kvraft_client import Client
@@ -223,14 +222,25 @@ def _record(
     except UpgradePending:
         return False
     except InvalidRequest as error:
-        if error.reason != UNKNOWN_MEMBER or _remembers_removals(kv):
+        if error.reason != UNKNOWN_MEMBER or _remembers_removals(settings, kv):
             raise
         return False
     return True
 
 
-def _remembers_removals(kv: "Client") -> bool:
-    return any(records_replacements(node.command_version or 0) for node in kv.status())
+def _remembers_removals(settings: Settings, kv: "Client") -> bool:
+    return any(records_replacements(it.command_version or 0) for it in _responding(settings, kv))
+
+
+def _responding(settings: Settings, kv: "Client") -> list[NodeStatus]:
+    """Return the statuses of the nodes that respond. Fail if there is none to decide by."""
+    nodes = [node for node in settings.statuses(kv) if node.error is None]
+    if not nodes:
+        raise failure(
+            "error: cannot check that the change is safe, because no endpoint reported its status "
+            "in time; repeat the command with a longer --timeout"
+        )
+    return nodes
 
 
 # -- Clusters that still use the data format of release 0.3, and cannot record a replacement
@@ -268,9 +278,7 @@ def _replace_in_steps(
 
 def _unreachable(settings: Settings, kv: "Client") -> set[str]:
     """Return the members with which the best informed node is not in contact."""
-    require_answer(statuses := settings.statuses(kv))
-    nodes = [node for node in statuses if node.error is None]
-    best = max(nodes, key=lambda it: (it.quorum_reachable, it.role == "leader"))
+    best = max(_responding(settings, kv), key=lambda it: (it.quorum_reachable, it.role == "leader"))
     return {
         peer.name
         for peer in best.peers

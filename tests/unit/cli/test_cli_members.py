@@ -183,7 +183,9 @@ def test_remove_notes_an_even_number(kvraft, node):
     assert [each.allow_single for each in node.named("RemoveMember")] == [False, True]
 
 
-@pytest.mark.parametrize("words", [("remove", "n3"), ("replace", "n3", N4)])
+@pytest.mark.parametrize(
+    "words", [("remove", "n3"), ("replace", "n3", N4), ("replace", "n3", N4, "--force")]
+)
 def test_an_old_cluster_keeps_its_members_while_their_health_is_unknown(
     kvraft, cluster, node, monkeypatch, words
 ):
@@ -198,7 +200,7 @@ def test_an_old_cluster_keeps_its_members_while_their_health_is_unknown(
 
     result = kvraft("member", *words, "--timeout", "20")
 
-    assert (result.exit_code, "no endpoint responded" in result.stderr) == (1, True)
+    assert (result.exit_code, "no endpoint reported its status" in result.stderr) == (1, True)
     assert (limits, cluster.changes) == ([20.0], [])
 
 
