@@ -25,7 +25,7 @@ test: ## run the linters, the test suite, the simulator and the chaos smoke test
 	@echo "== unit, property, integration and simulation tests"
 	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" $(IGNORED) tests
 
-slow: ## run the expensive tests of tools, examples, upgrades and performance, which `make test` leaves out
+slow: ## run the expensive tests, which `make test` leaves out
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q -n 3 --dist worksteal -m "slow and not alone" $(IGNORED) tests
 	@$(BIN)/pytest -q -m alone tests/integration
@@ -69,7 +69,7 @@ containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -v tests/containers
 
-versions: ## run the fast tests with the oldest and the newest Python and dependencies; PYTHONS=python3.12 adds others
+versions: ## run the fast tests with the oldest allowed versions and with the newest; PYTHONS=python3.12 adds a Python
 	@scripts/versions.sh $(PYTHONS)
 
 # Tests take longer where every line is watched; none may fail for that.

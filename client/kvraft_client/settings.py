@@ -232,11 +232,11 @@ class Settings(Mapping[str, str]):
         return f"Settings({self._copy.prefix!r})"
 
     def items(self) -> ItemsView[str, str]:
-        """Return the names and values of `all()`, which later changes do not affect."""
+        """Return the names and values of all settings at one store revision."""
         return self.all().items()
 
     def values(self) -> ValuesView[str]:
-        """Return the values of `all()`, which later changes do not affect."""
+        """Return the values of all settings at one store revision."""
         return self.all().values()
 
     def all(self) -> Mapping[str, str]:

@@ -25,7 +25,7 @@ EAST_TIMEOUT_S = 0.7
 a new leader, the isolated leader notices within 0.5 s that it has lost its quorum.
 """
 TIMEOUT_S = 5.0
-"""Timeout of that client's calls that need no quorum, or are made outside the partition."""
+"""Timeout of the calls that must succeed: local reads, and calls outside the partition."""
 
 MaySell = Callable[[Client, str], bool]
 

@@ -40,7 +40,7 @@ def main(arguments: Sequence[str]) -> int:
         print(text, file=sys.stderr)  # noqa: T201
         return 1
     finally:
-        gc.freeze()
+        gc.freeze()  # later collections skip the modules
         gc.enable()
     for sentence in (*misspelt(os.environ), *unused_tls(os.environ, config)):
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
