@@ -1,5 +1,6 @@
-"""What holds for every test: how Hypothesis runs, Ctrl-C, and the garbage collector."""
+"""What holds for every test: how Hypothesis runs, Ctrl-C, asyncio, and the garbage collector."""
 
+import asyncio
 import gc
 import signal
 
@@ -11,6 +12,10 @@ settings.register_profile("default", deadline=None, suppress_health_check=(Healt
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # by a shell's &; programs would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Otherwise pytest-asyncio 1.0 creates a default loop that it never closes, if a process runs one of
+# its tests before any `asyncio.run`. The resulting ResourceWarning fails an unrelated test.
+asyncio.set_event_loop(None)
 
 
 @pytest.hookimpl(wrapper=True)
