@@ -316,22 +316,23 @@ class History:
         Snapshots omit an event's new value. It is filled in here for the key's previous event,
         located at `latest`, by copying the old value of this event.
         """
-        revision, time_ms, (event,), user, unix_ms = part
+        revision, time_ms, ((_, record, before, cause),), user, unix_ms = part
         if unix_ms or user:
             self.attributed = revision
         if latest is not None:
             chunk, offset = latest
-            event = event._replace(key=chunk.keys[offset])  # reuse the key object to save memory
-            size = _value_bytes(event.before) - _value_bytes(chunk.records[offset])
-            chunk.records[offset] = event.before
+            key = chunk.keys[offset]  # reuse the key object to save memory
+            part = Revision(revision, time_ms, (Event(key, record, before, cause),), user, unix_ms)
+            size = _value_bytes(before) - _value_bytes(chunk.records[offset])
+            chunk.records[offset] = before
             chunk.size_bytes += size
             self.size_bytes += size
         if not self._chunks or self._chunks[-1].revisions[-1] != revision:
             self.count += 1
         chunk = self._open_chunk()
-        self.size_bytes += chunk.append(Revision(revision, time_ms, (event,), user, unix_ms))
+        self.size_bytes += chunk.append(part)
         self._end += 1
-        return chunk, len(chunk) - 1
+        return chunk, len(chunk.keys) - 1
 
     def _open_chunk(self) -> Chunk:
         if not self._chunks or self._chunks[-1].size_bytes >= HISTORY_CHUNK_BYTES:

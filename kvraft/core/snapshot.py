@@ -83,7 +83,8 @@ from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 # about the same, so the work is proportional to the input size.
 
 
-_CAUSES = frozenset(Cause)
+_CAUSES = {cause.value: cause for cause in Cause}
+"""A lookup in this table is much faster than a call of the enum."""
 
 
 class LoadedLeases:
@@ -227,7 +228,7 @@ class LoadedHistory:
                 f"corrupt snapshot: inconsistent event for {key!r} at revision {revision}"
             )
         self._count(revision, before, live, 1)
-        event = Event(key, live, before, Cause(cause))
+        event = Event(key, live, before, _CAUSES[cause])
         self._latest[key] = self.history.load(
             Revision(revision, time_ms, (event,), *self._origin), latest
         )
@@ -588,7 +589,7 @@ class StateLoader:
         for _ in _items(section, count):
             if has_origins:
                 unix_ms, size = ORIGIN.unpack((yield from self._take(ORIGIN.size)))
-                loaded.load_origin(unix_ms, (yield from self._take(size)))
+                loaded.load_origin(unix_ms, (yield from self._take(size)) if size else b"")
             head = yield from self._take(EVENT.size)
             revision, time_ms, cause, key_size, size = EVENT.unpack(head)
             before: Record | None = None
