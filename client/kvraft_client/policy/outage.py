@@ -12,6 +12,7 @@ from enum import Enum
 from math import inf
 
 from kvraft_client.policy.retry import Attempts, Effect, Failure
+from kvraft_client.policy.timers import aligned
 
 # -- The outage as one client sees it
 
@@ -207,8 +208,9 @@ class Turns:
 
     def pause_s(self, now: float, uniform: float) -> float:
         """Return the seconds after which a client should ask for a turn again, with jitter."""
-        least_s = max(self._grown(now, TURN_MAX_S), self.clients * POLL_PER_CLIENT_S)
-        return least_s * (1 + uniform / 2)
+        jitter = 1 + uniform / 2
+        shared_s = aligned(self.clients * POLL_PER_CLIENT_S * jitter, now)
+        return max(self._grown(now, TURN_MAX_S) * jitter, shared_s)
 
     def _grown(self, now: float, longest_s: float) -> float:
         """Return a pause that grows with the outage, so that a short outage ends promptly."""

@@ -16,6 +16,7 @@ from kvraft_client.policy.outage import (
     Turns,
 )
 from kvraft_client.policy.retry import Attempts, Effect, Failure, RetrySettings
+from kvraft_client.policy.timers import GRID_S
 
 ALL = ("a:1", "b:1", "c:1")
 
@@ -151,4 +152,12 @@ def test_the_polls_of_a_process_do_not_grow_with_its_clients(clients):
     turns = Turns(outage_of())
     turns.clients = clients
 
-    assert clients / turns.pause_s(10.0, 0.0) == pytest.approx(125)
+    assert clients / 125 - GRID_S < turns.pause_s(10.0, 0.0) <= clients / 125
+
+
+def test_the_polls_of_many_clients_share_a_few_wakeups():
+    turns = Turns(outage_of())
+    turns.clients = 250
+    starts = [10 + number / 250 for number in range(250)]
+
+    assert len({round(now + turns.pause_s(now, 0.3), 6) for now in starts}) <= 17
