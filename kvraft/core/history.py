@@ -46,6 +46,12 @@ class Event(NamedTuple):
     cause: Cause
 
 
+EventFields = tuple[bytes, Record | None, Record | None, Cause]
+"""An `Event`, or its fields in a plain tuple, which is cheaper to create."""
+RevisionFields = tuple[int, int, str, int]
+"""The fields of a `Revision`, without its events."""
+
+
 def event_bytes(key: bytes, record: Record | None, before: Record | None) -> int:
     """Return an event's estimated memory use. The estimate is identical on every node."""
     values = (0 if record is None else len(record[0])) + (0 if before is None else len(before[0]))
@@ -93,9 +99,10 @@ class Chunk:
     def __len__(self) -> int:
         return len(self.keys)
 
-    def append(self, revision: "Revision") -> int:
-        """Append a revision that has one event, and return the event's estimated memory use."""
-        number, time_ms, ((key, record, before, cause),), user, unix_ms = revision
+    def append(self, revision: RevisionFields, event: EventFields) -> int:
+        """Append one event, and return its estimated memory use."""
+        number, time_ms, user, unix_ms = revision
+        key, record, before, cause = event
         self.revisions.append(number)
         self.times.append(time_ms)
         if unix_ms != self._unix_ms or user != self._user:
@@ -288,7 +295,7 @@ class History:
 
     def append(self, revision: Revision) -> None:
         """Append the newest revision, unless it has no events."""
-        number, _, events, user, unix_ms = revision
+        number, time_ms, events, user, unix_ms = revision
         count = len(events)
         if not count:
             return
@@ -301,7 +308,7 @@ class History:
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
             chunk = chunks[-1] if has_room else self._open_chunk()
-            self.size_bytes += chunk.append(revision)
+            self.size_bytes += chunk.append((number, time_ms, user, unix_ms), events[0])
             self._end += 1
         else:
             for start in range(0, count, HISTORY_EXTEND_EVENTS):
@@ -310,29 +317,25 @@ class History:
                 self._end += len(piece)
         self._appended += count
 
-    def load(self, part: Revision, latest: tuple[Chunk, int] | None) -> tuple[Chunk, int]:
-        """Append one event of a revision from a snapshot, and return its chunk and offset.
-
-        Snapshots omit an event's new value. It is filled in here for the key's previous event,
-        located at `latest`, by copying the old value of this event.
-        """
-        revision, time_ms, ((_, record, before, cause),), user, unix_ms = part
+    def load(self, revision: RevisionFields, event: EventFields) -> tuple[Chunk, int]:
+        """Append one event of a revision from a snapshot, and return its chunk and offset."""
+        number, _, user, unix_ms = revision
         if unix_ms or user:
-            self.attributed = revision
-        if latest is not None:
-            chunk, offset = latest
-            key = chunk.keys[offset]  # reuse the key object to save memory
-            part = Revision(revision, time_ms, (Event(key, record, before, cause),), user, unix_ms)
-            size = _value_bytes(before) - _value_bytes(chunk.records[offset])
-            chunk.records[offset] = before
-            chunk.size_bytes += size
-            self.size_bytes += size
-        if not self._chunks or self._chunks[-1].revisions[-1] != revision:
+            self.attributed = number
+        if not self._chunks or self._chunks[-1].revisions[-1] != number:
             self.count += 1
         chunk = self._open_chunk()
-        self.size_bytes += chunk.append(part)
+        offset = self._end - chunk.first
+        self.size_bytes += chunk.append(revision, event)
         self._end += 1
-        return chunk, len(chunk.keys) - 1
+        return chunk, offset
+
+    def replace_record(self, chunk: Chunk, offset: int, record: Record | None) -> None:
+        """Correct the new record of a loaded event, which only the key's next event reveals."""
+        size = _value_bytes(record) - _value_bytes(chunk.records[offset])
+        chunk.records[offset] = record
+        chunk.size_bytes += size
+        self.size_bytes += size
 
     def _open_chunk(self) -> Chunk:
         if not self._chunks or self._chunks[-1].size_bytes >= HISTORY_CHUNK_BYTES:

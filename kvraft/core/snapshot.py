@@ -51,7 +51,7 @@ from kvraft.core.frozen import (
     Section,
     state_hash,
 )
-from kvraft.core.history import NO_FLOOR, Cause, Chunk, Event, History, Revision
+from kvraft.core.history import NO_FLOOR, Cause, Chunk, History
 from kvraft.core.keyspace import Keyspace, Owners, Record
 from kvraft.core.layouts import (
     I64,
@@ -199,14 +199,14 @@ class LoadedHistory:
         self._reached = 0  # number of keys whose latest event agrees with their current state
         self._last = (counters.compacted_revision, 0)
         self._users: dict[bytes, str] = {}  # events share one string for each user
-        self._origin = ("", 0)
+        self._user, self._unix_ms = "", 0
         self._latest: dict[bytes, tuple[Chunk, int]] = {}  # location of each key's latest event
 
     def load_origin(self, unix_ms: int, name: bytes) -> None:
         """Set the wall-clock time and the user of the next event."""
         if name not in self._users:
             self._users[name] = Reader(name, "event").text(len(name))
-        self._origin = (self._users[name], unix_ms)
+        self._user, self._unix_ms = self._users[name], unix_ms
 
     def load(
         self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
@@ -223,14 +223,15 @@ class LoadedHistory:
             last, replaced = chunk.revisions[offset], chunk.befores[offset]
             fits = revision > last and _leads_to(last, replaced, before)
             self._count(last, replaced, live, -1)
+            self.history.replace_record(chunk, offset, before)
+            key = chunk.keys[offset]  # reuse the key object to save memory
         if not fits:
             raise CodecError(
                 f"corrupt snapshot: inconsistent event for {key!r} at revision {revision}"
             )
         self._count(revision, before, live, 1)
-        event = Event(key, live, before, _CAUSES[cause])
         self._latest[key] = self.history.load(
-            Revision(revision, time_ms, (event,), *self._origin), latest
+            (revision, time_ms, self._user, self._unix_ms), (key, live, before, _CAUSES[cause])
         )
 
     def load_floor(self, floor: int) -> None:
