@@ -296,15 +296,19 @@ class OsFile:
 
     def write(self, data: bytes) -> None:
         rest = memoryview(data)
-        with _explained("write", self._path):
+        try:  # `_explained` would add five calls to every write of the log
             while rest:
                 written = os.write(self._fd, rest)
                 self._size += written
                 rest = rest[written:]
+        except OSError as error:
+            raise _storage_error(error, "write", self._path) from error
 
     def sync(self) -> None:
-        with _explained("fdatasync", self._path):
+        try:
             platforms.sync(self._fd, data_only=True)
+        except OSError as error:
+            raise _storage_error(error, "fdatasync", self._path) from error
 
     def close(self) -> None:
         if self._fd >= 0:
