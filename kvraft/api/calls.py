@@ -15,6 +15,7 @@ from kvraft.api.needs import ADMIN
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.traffic import CURRENT
 from kvraft.core.commands import Acquire, Command
+from kvraft.core.layouts import value
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Replayed, Result
@@ -33,14 +34,16 @@ R = TypeVar("R", bound=Result)
 Into = TypeVar("Into")
 
 
-class CommandCall(NamedTuple, Generic[Into]):
+@value
+class CommandCall(Generic[Into]):
     """An API call that submits a command to the Raft log. `write` builds the response."""
 
     command: Command
     write: Callable[[Into, Answer | Denied], LongResponse | None]
 
 
-class AcquireCall(NamedTuple, Generic[Into]):
+@value
+class AcquireCall(Generic[Into]):
     """A call that acquires locks. It gets a response whenever its lock request changes state.
 
     The `write` function puts the request's state into a response, and returns whether that state is
@@ -51,7 +54,8 @@ class AcquireCall(NamedTuple, Generic[Into]):
     write: Callable[[Into, Waiter], bool]
 
 
-class ReadCall(NamedTuple, Generic[Into]):
+@value
+class ReadCall(Generic[Into]):
     """A call that reads the state machine, with the consistency given by `options`."""
 
     write: Callable[[Into, StateMachine], LongResponse | None]
@@ -60,7 +64,8 @@ class ReadCall(NamedTuple, Generic[Into]):
     """What the caller needs in the state that `write` gets."""
 
 
-class SlicedRead(NamedTuple, Generic[Into]):
+@value
+class SlicedRead(Generic[Into]):
     """A call that reads at a past revision, spread over several event loop iterations.
 
     The `write` function adds the next part to the response, and returns whether the response is

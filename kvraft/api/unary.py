@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, NamedTuple
+from typing import Any
 
 from kvraft.api.calls import CommandCall, UnaryCall
 from kvraft.api.context import RequestContext
@@ -14,6 +14,7 @@ from kvraft.api.needs import PUBLIC
 from kvraft.api.requests import Unreadable
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
+from kvraft.core.layouts import value
 from kvraft.replica.retries import Cancellable
 
 
@@ -34,7 +35,8 @@ class CallCounter:
             raise request.error()
 
 
-class DataMethod(NamedTuple):
+@value
+class DataMethod:
     """A unary method that is one read or one write."""
 
     describe: Callable[[Any], UnaryCall[Any]]
@@ -52,7 +54,8 @@ class DataMethod(NamedTuple):
         ready = asyncio.Event()
         call = DataCall(self, ready.set)
         try:
-            call.start(request, context)
+            call.prepare(request, context)
+            call.submit()
             await ready.wait()
             ready.clear()
             while (response := call.respond()) is None:
@@ -64,7 +67,7 @@ class DataMethod(NamedTuple):
 
 
 class DataCall:
-    """One call of a `DataMethod`. Its owner calls `start`, then `respond`, and always `close`.
+    """A `DataMethod` call. Its owner calls `prepare`, `submit`, `respond`, and always `close`.
 
     The response is built only on request, so that a frontend can delay it while the client is not
     reading. A delayed read is still linearizable, because the state only gets newer.
@@ -96,20 +99,27 @@ class DataCall:
         self._long: LongResponse | None = None
         self._get_state: Any = None
 
-    def start(self, request: Any, context: RequestContext) -> None:
-        """Submit the write or start the read. `respond` raises any CallError."""
+    def prepare(self, request: Any, context: RequestContext) -> None:
+        """Count the call, and convert its request. `respond` raises any CallError."""
         method = self._method
         self._began, self._statistics = context.received_at, method.traffic.method_of(request)
         self._context = context
         try:
             method.counter.admit(request)
-            self._work = work = method.describe(request)
-            if isinstance(work, CommandCall):
-                self._pending = method.gateway.submit(context, work.command, self._finish)
-            else:
-                method.gateway.read(context, work.options, self._finish, 1, work.need)
+            self._work = method.describe(request)
         except CallError as error:
             self._finish(error.with_traceback(None))  # the traceback would keep the request alive
+
+    def submit(self) -> None:
+        """Submit the write or start the read, unless `prepare` has rejected the request."""
+        gateway, work = self._method.gateway, self._work
+        try:
+            if isinstance(work, CommandCall):
+                self._pending = gateway.submit(self._context, work.command, self._finish)
+            elif work is not None:
+                gateway.read(self._context, work.options, self._finish, 1, work.need)
+        except CallError as error:
+            self._finish(error.with_traceback(None))
 
     def _finish(self, outcome: object) -> None:
         self._outcome = outcome

@@ -14,6 +14,7 @@ from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
+from kvraft.frontends.grpc.nghttp2.starter import Starter
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Rules, Stream
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (
@@ -49,7 +50,6 @@ ETCD_GRACE_S: Final = 1.0
 """Time after its deadline in which a client of the etcd API reports the timeout in its own way."""
 
 _GRPC: Final = b"application/grpc"
-_USUAL: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
@@ -66,6 +66,7 @@ class Router:
     def __init__(self, services: Services, scheduler: Scheduler) -> None:
         self.services, self.scheduler = services, scheduler
         self.loop = asyncio.get_running_loop()
+        self.starter = Starter()
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
         """Number of admitted streams on all connections. The connections keep the count."""
@@ -85,14 +86,13 @@ class Router:
 
     def is_at_reserve(self) -> bool:
         """Return whether the node has reached its limit on calls, apart from the reserve."""
-        calls = self.services.unary_calls.count
+        calls = self.services.unary_calls.count + len(self.starter.waiting)
         return self.open_streams > self._unreserved_streams or calls >= self._unreserved_calls
 
     def route(self, stream: Stream, headers: Headers, caller: Client, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
         fields = dict(headers)
-        is_usual = fields.items() >= _USUAL and b"grpc-encoding" not in fields
-        if not is_usual and (refusal := _unreadable(fields)) is not None:
+        if (refusal := _unreadable(fields)) is not None:
             stream.end(refusal)
             return
         if (timeout := fields.get(b"grpc-timeout")) is not None:
@@ -107,7 +107,7 @@ class Router:
         if method.is_etcd:
             stream.rules = self._etcd_rules
         metadata: Metadata = ()
-        if keys := self._metadata_keys[method] & fields.keys():
+        if not (keys := self._metadata_keys[method]).isdisjoint(fields):
             metadata = [(k.decode(), value.decode("latin-1")) for k, value in headers if k in keys]
             if (size := sum(len(value) + 200 for _, value in metadata)) > STREAM_BYTES:
                 stream.retain(size)
@@ -134,17 +134,25 @@ def _unreadable(fields: dict[bytes, bytes]) -> Status | None:
 class _Call:
     """The parts that both kinds of calls share."""
 
-    __slots__ = ("_caller", "_is_started", "_metadata", "_method", "_router", "_stream")
+    __slots__ = (
+        "_caller",
+        "_has_request",
+        "_is_started",
+        "_metadata",
+        "_method",
+        "_router",
+        "_stream",
+    )
 
     def __init__(
         self, router: Router, stream: Stream, method: Method, caller: Client, metadata: Metadata
     ) -> None:
         self._router, self._stream, self._method = router, stream, method
         self._caller, self._metadata = caller, metadata
-        self._is_started = False
+        self._has_request = self._is_started = False
 
     def on_request_end(self) -> None:
-        if not self._is_started:
+        if not (self._has_request or self._is_started):
             self._stream.end(NO_MESSAGE)
 
     def eviction_status(self) -> Status:
@@ -166,22 +174,40 @@ class _Call:
 
 
 class _DataCall(_Call):
-    """A unary read or write. It starts as soon as its request has been parsed."""
+    """A unary read or write. The `Starter` runs its stages."""
 
-    __slots__ = ("_call", "_request_bytes")
+    __slots__ = ("_call", "_request", "_request_bytes", "_request_context")
 
     def on_message(self, data: bytes) -> None:
-        if self._is_started:  # like grpcio, ignore further messages
-            return
-        method = self._method
-        assert method.data is not None, "the router has checked this"
-        try:
-            request, context = method.decode(data), self._context()
-            self._call = DataCall(method.data, self._stream.respond_soon)
-            self._is_started, self._request_bytes = True, len(data)
-            self._call.start(request, context)
-        except Exception as error:  # noqa: BLE001
-            self._stream.end(self._status_of(error))
+        if not self._has_request:  # like grpcio, ignore further messages
+            self._request: Any = data
+            self._has_request, self._request_bytes = True, len(data)
+            self._router.starter.add(self, len(data))
+
+    def decode(self) -> None:
+        data, self._request = self._request, None
+        if not self._stream.has_ended:
+            try:
+                self._request, self._request_context = self._method.decode(data), self._context()
+            except Exception as error:  # noqa: BLE001
+                self._stream.end(self._status_of(error))
+
+    def prepare(self) -> None:
+        request, self._request, stream = self._request, None, self._stream
+        if not stream.has_ended:
+            assert self._method.data is not None, "the router has checked this"
+            self._is_started, self._call = True, DataCall(self._method.data, stream.respond_soon)
+            try:
+                self._call.prepare(request, self._request_context)
+            except Exception as error:  # noqa: BLE001
+                stream.end(self._status_of(error))
+
+    def submit(self) -> None:
+        if not self._stream.has_ended:
+            try:
+                self._call.submit()
+            except Exception as error:  # noqa: BLE001
+                self._stream.end(self._status_of(error))
 
     def respond(self) -> None:
         try:
@@ -215,7 +241,6 @@ class _TaskCall(_Call):
     _requests: deque[bytes | None]
     """The messages that the handler has not read yet. None marks the end of the requests."""
     _messages = 0
-    _has_request = False
 
     def start(self, request: Any) -> None:
         router, stream = self._router, self._stream

@@ -51,6 +51,49 @@ class Shared(NamedTuple):
 
 
 class Connection(asyncio.BufferedProtocol):
+    # CPython does not optimize method calls on objects with more than 30 attributes in a dict.
+    __slots__ = (
+        "__weakref__",
+        "_backlog",
+        "_blocked",
+        "_buffer",
+        "_caller",
+        "_connected_at",
+        "_connections",
+        "_half_open",
+        "_heard_at",
+        "_is_charged",
+        "_is_closed",
+        "_is_established",
+        "_is_flush_due",
+        "_is_full",
+        "_is_leaving",
+        "_is_lingering",
+        "_is_refusing",
+        "_last_stream_id",
+        "_limits",
+        "_loop",
+        "_pinged_at",
+        "_postponed",
+        "_postponed_bytes",
+        "_ready",
+        "_refused",
+        "_router",
+        "_scheduler",
+        "_streams",
+        "_timers",
+        "_traffic",
+        "_transport",
+        "_unsent",
+        "_unsent_large",
+        "_unsent_replies",
+        "_waiting_large",
+        "budget",
+        "engine",
+        "rules",
+        "written",
+    )
+
     def __init__(self, shared: Shared) -> None:
         self._router, self._connections, self._buffer = shared
         services, self._loop = self._router.services, self._router.loop

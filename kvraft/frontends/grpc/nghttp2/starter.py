@@ -1,0 +1,54 @@
+"""Starts the unary reads and writes of one event loop iteration together, one stage at a time.
+
+The code from a socket to the leader's queue is too long for the processor's caches and branch
+predictors. Running each stage for all calls saves about a tenth of the leader's CPU time.
+"""
+
+import asyncio
+from typing import Final, Protocol
+
+BATCH_CALLS: Final = 64
+BATCH_BYTES: Final = 24 << 10
+"""A batch starts as soon as it has this many calls, or requests of this total size. The limits
+bound the work outside the scheduler's time slices, and the memory outside the budget.
+"""
+
+
+class Staged(Protocol):
+    """A call that starts in stages. No stage raises, or acts after the call has ended."""
+
+    def decode(self) -> None:
+        """Decode the request and its metadata."""
+
+    def prepare(self) -> None:
+        """Convert the request to a read or a command."""
+
+    def submit(self) -> None:
+        """Pass the read or the command to the node."""
+
+
+class Starter:
+    """Starts calls in their order of arrival, at the latest in the next event loop iteration."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.waiting: list[Staged] = []
+        self._bytes = 0
+
+    def add(self, call: Staged, size: int) -> None:
+        """Start a call whose request has `size` bytes, now or with the next batch."""
+        if not self.waiting:
+            self._loop.call_soon(self._start)
+        self.waiting.append(call)
+        self._bytes += size
+        if len(self.waiting) >= BATCH_CALLS or self._bytes >= BATCH_BYTES:
+            self._start()
+
+    def _start(self) -> None:
+        calls, self.waiting, self._bytes = self.waiting, [], 0
+        for call in calls:
+            call.decode()
+        for call in calls:
+            call.prepare()
+        for call in calls:
+            call.submit()
