@@ -25,6 +25,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Result
 from kvraft.core.rights import Denial
 from kvraft.replica.catch_up import Throttle, is_slowed
+from kvraft.replica.commit_delay import CommitDelay
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
 from kvraft.replica.traits import EntryCosts, may_pass
@@ -161,6 +162,7 @@ class Batcher:
         costs: Callable[[], EntryCosts],
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
+        delay: CommitDelay,
         throttle: Throttle,
         unix_ms: Callable[[], int],
     ) -> None:
@@ -175,6 +177,7 @@ class Batcher:
         self._costs = costs
         self._may_still_gather = may_gather
         self._wake = wake
+        self._delay = delay
         self._throttle = throttle
         self._unix_ms = unix_ms
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
@@ -248,13 +251,18 @@ class Batcher:
         if now < self._gather_until and self.is_gathering:
             return
         while (self._first or self._queue) and self.may_propose():
+            delay, congestion, queued = self._delay, self._congestion, len(self._queue)
+            may_wait = delay.is_active and not (self._first or congestion.behind)
+            if may_wait and delay.holds(now, queued):
+                return
             batch = self._take(now)
+            if delay.is_active or queued >= self._limits.commit_delay_commands:
+                delay.proposed(now, queued - len(self._queue))
             self.overloaded = None
             is_left = bool(self._first or self._queue)
             # Commands that did not fit into this entry are proposed without a batching delay.
             self._may_gather = not is_left
             if batch:
-                congestion = self._congestion
                 if is_left or congestion.behind:
                     congestion.proposed(now, batch, more=is_left)
                 congestion.at = now
@@ -263,11 +271,13 @@ class Batcher:
     def may_propose(self) -> bool:
         """Return whether the limit on uncommitted log entries allows another proposal.
 
-        Under light load (the last entry has only one command), one extra entry is allowed. This
+        Under light load, one extra entry is allowed if the last entry has only one command. This
         saves a lock release from waiting for another client's request to commit.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
-        return len(flights) < most or (len(flights) == most and len(flights[-1].batch) <= 1)
+        if len(flights) == most:
+            return len(flights[-1].batch) <= 1 and not self._delay.is_active
+        return len(flights) < most
 
     @property
     def is_gathering(self) -> bool:

@@ -20,10 +20,17 @@ class ReplicaLimits:
     comparison, a put costs 1. Such a command takes about 23 ms, and gets its own log entry.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries; further commands wait for the next batch. One
-    extra entry is allowed if the last entry has only one command. In benchmarks, a value of 2
-    halved the batch size and cut throughput by a third, because each entry has a fixed CPU cost.
+    """Maximum number of uncommitted log entries; further commands wait for the next batch. Under
+    light load, one extra entry is allowed if the last entry has only one command. In benchmarks, a
+    value of 2 halved the batch size and cut throughput by a third, because each entry has a fixed
+    CPU cost.
     """
+    commit_delay_ms: int = 3
+    """Maximum time for which the leader waits for more commands, if its queue has fewer than half
+    as many commands as a recent log entry.
+    """
+    commit_delay_commands: int = 8
+    """Number of commands that a recent log entry must have for `commit_delay_ms` to apply."""
     gather_ms: int = 20
     """Time for which the leader delays keepalives, and requests for a held lock, to batch them with
     other commands. A log entry has as much overhead as a dozen keepalives, so writing one entry per

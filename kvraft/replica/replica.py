@@ -56,6 +56,7 @@ from kvraft.replica.batcher import (
 )
 from kvraft.replica.catch_up import Throttle, log_room
 from kvraft.replica.cluster_name import ClusterNameProposer
+from kvraft.replica.commit_delay import CommitDelay
 from kvraft.replica.contention import Contention
 from kvraft.replica.forwarding import (
     Forward,
@@ -280,6 +281,7 @@ class Replica:
             costs=lambda: EntryCosts(self.machine, limits.wide_cost),
             may_gather=lambda command: will_queue(command, self.machine),
             wake=environment.wake,
+            delay=CommitDelay(limits, environment.wake_in),
             throttle=self._throttle,
             unix_ms=self._entry_unix_ms,
         )

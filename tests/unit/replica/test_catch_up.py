@@ -124,6 +124,7 @@ def test_an_answer_does_not_wait_beyond_its_deadline(rig, waiting) -> None:
     answers = []
     rig.replica.submit(PUT, rig.runtime.time + 0.2, answers.append)
     rig.tick()
+    rig.tick()  # after the commit delay
     rig.consensus.commit()
 
     rig.tick(0.15)

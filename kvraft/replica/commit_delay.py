@@ -1,0 +1,48 @@
+"""Delays a small log entry briefly while many clients are writing, like PostgreSQL's commit_delay.
+
+The callers of a large entry get their responses together, and their next writes arrive over a few
+milliseconds. Without a delay, the first of these writes would get log entries of their own. Each
+entry costs the cluster as much CPU time as several writes.
+"""
+
+from collections.abc import Callable
+from math import inf
+
+from kvraft.replica.limits import ReplicaLimits
+
+DECAY = 0.95
+"""Factor by which the expected batch size falls with each entry."""
+IDLE_S = 0.1
+"""After this much time without an entry, the earlier entries no longer predict the load."""
+
+
+class CommitDelay:
+    """Waits until the queue has half as many commands as the largest recent entry."""
+
+    def __init__(self, limits: ReplicaLimits, wake_in: Callable[[float], None]) -> None:
+        self._delay_s = limits.commit_delay_ms / 1000
+        self._least = limits.commit_delay_commands / 2
+        self._wake_in = wake_in
+        self._expected = 0.0
+        self._proposed_at = -inf
+        self._until: float | None = None
+        self.is_active = False
+        """Whether the recent entries were large enough for a delay."""
+
+    def holds(self, now: float, queued: int) -> bool:
+        """Return whether the queued commands must wait. Call this method only if `is_active`."""
+        if queued >= int(self._expected):
+            return False
+        if self._until is None and now - self._proposed_at < IDLE_S:
+            self._until = now + self._delay_s
+            self._wake_in(self._delay_s)
+        if self._until is not None and now < self._until:
+            return True
+        self._expected = queued  # the load has fallen, so the remaining callers wait only once
+        return False
+
+    def proposed(self, now: float, commands: int) -> None:
+        """Record a new log entry. Small entries need to be recorded only if `is_active`."""
+        self._expected = max(self._expected * DECAY, commands / 2)
+        self._proposed_at, self._until = now, None
+        self.is_active = self._expected >= self._least
