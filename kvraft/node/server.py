@@ -94,9 +94,9 @@ OWN_FILES = 128
 """Number of file descriptors reserved for the node's own use. Half are for incoming peer
 handshakes, and half for the Raft log, snapshots, peer connections and gRPC.
 """
-GC_THRESHOLDS = (4_000, 2)
-"""Thresholds of the garbage collector's two young generations. With Python's defaults, the objects
-of a few dozen calls in flight start a collection, which finds no garbage.
+GC_THRESHOLD = 2_000
+"""Number of new objects that starts a garbage collection, as in Python 3.13. With the older default
+of 700, a few dozen calls in flight start a collection, which finds no garbage.
 """
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
@@ -624,7 +624,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
         format=f"%(asctime)s {name} %(levelname)s %(message)s",
     )
     allow_open_files()
-    gc.set_threshold(*GC_THRESHOLDS)
+    gc.set_threshold(GC_THRESHOLD)
     return_what_is_free()
     # If the node has restarted itself, the backup is already restored, so ignore --restore.
     if os.environ.pop(GOES_ON, None):

@@ -252,8 +252,8 @@ class Batcher:
             return
         while (self._first or self._queue) and self.may_propose():
             delay, congestion, queued = self._delay, self._congestion, len(self._queue)
-            may_wait = delay.is_active and not (self._first or congestion.behind)
-            if may_wait and delay.holds(now, queued):
+            is_backlog = congestion.behind or self._queue_bytes >= self._limits.batch_bytes
+            if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
                 return
             batch = self._take(now)
             if delay.is_active or queued >= self._limits.commit_delay_commands:
@@ -271,8 +271,8 @@ class Batcher:
     def may_propose(self) -> bool:
         """Return whether the limit on uncommitted log entries allows another proposal.
 
-        Under light load, one extra entry is allowed if the last entry has only one command. This
-        saves a lock release from waiting for another client's request to commit.
+        One extra entry may follow an entry with one command, unless the commit delay is active.
+        This saves a lock release from waiting for another client's request to commit.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
         if len(flights) == most:

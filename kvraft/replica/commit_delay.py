@@ -11,7 +11,7 @@ from math import inf
 from kvraft.replica.limits import ReplicaLimits
 
 DECAY = 0.95
-"""Factor by which the expected batch size falls with each entry."""
+"""Factor by which the target queue length falls with each entry."""
 IDLE_S = 0.1
 """After this much time without an entry, the earlier entries no longer predict the load."""
 
@@ -21,9 +21,9 @@ class CommitDelay:
 
     def __init__(self, limits: ReplicaLimits, wake_in: Callable[[float], None]) -> None:
         self._delay_s = limits.commit_delay_ms / 1000
-        self._least = limits.commit_delay_commands / 2
+        self._min_target = limits.commit_delay_commands / 2
         self._wake_in = wake_in
-        self._expected = 0.0
+        self._target = 0.0
         self._proposed_at = -inf
         self._until: float | None = None
         self.is_active = False
@@ -31,18 +31,19 @@ class CommitDelay:
 
     def holds(self, now: float, queued: int) -> bool:
         """Return whether the queued commands must wait. Call this method only if `is_active`."""
-        if queued >= int(self._expected):
+        if queued >= int(self._target):
             return False
         if self._until is None and now - self._proposed_at < IDLE_S:
             self._until = now + self._delay_s
             self._wake_in(self._delay_s)
         if self._until is not None and now < self._until:
             return True
-        self._expected = queued  # the load has fallen, so the remaining callers wait only once
+        self._target = queued  # the load has fallen, so the remaining callers wait only once
         return False
 
     def proposed(self, now: float, commands: int) -> None:
         """Record a new log entry. Small entries need to be recorded only if `is_active`."""
-        self._expected = max(self._expected * DECAY, commands / 2)
+        earlier = self._target * DECAY if now - self._proposed_at < IDLE_S else 0.0
+        self._target = max(earlier, commands / 2)
         self._proposed_at, self._until = now, None
-        self.is_active = self._expected >= self._least
+        self.is_active = self._target >= self._min_target

@@ -20,10 +20,10 @@ class ReplicaLimits:
     comparison, a put costs 1. Such a command takes about 23 ms, and gets its own log entry.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries; further commands wait for the next batch. Under
-    light load, one extra entry is allowed if the last entry has only one command. In benchmarks, a
-    value of 2 halved the batch size and cut throughput by a third, because each entry has a fixed
-    CPU cost.
+    """Maximum number of uncommitted log entries; further commands wait for the next batch. One
+    extra entry may follow an entry with one command, unless `commit_delay_ms` applies. In
+    benchmarks, a value of 2 halved the batch size and cut throughput by a third, because each entry
+    has a fixed CPU cost.
     """
     commit_delay_ms: int = 3
     """Maximum time for which the leader waits for more commands, if its queue has fewer than half

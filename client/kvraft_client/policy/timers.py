@@ -1,4 +1,4 @@
-"""Aligns the timers of a process's clients, because a wake-up costs more than a client's poll."""
+"""Aligns the timers of a process's clients, so that one wake-up serves many clients."""
 
 GRID_S = 1 / 16
 """Interval between the instants at which aligned timers fire."""

@@ -2,12 +2,13 @@
 
 import pytest
 
-from kvraft.core.commands import Outcome, Put
+from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, Outcome, Put
 from kvraft.replica.commit_delay import IDLE_S
 from kvraft.replica.limits import ReplicaLimits
 
 LIMITS = ReplicaLimits()
 DELAY_S = LIMITS.commit_delay_ms / 1000
+KEEPALIVE = LeaseKeepAlive(7)
 
 
 def proposed_after(rig, writes, seconds=0.0):
@@ -22,7 +23,8 @@ def proposed_after(rig, writes, seconds=0.0):
 
 @pytest.fixture
 def busy(rig):
-    assert proposed_after(rig, 20) == [20]
+    rig.submit(LeaseGrant(lease_id=KEEPALIVE.lease_id, ttl_ms=60_000))
+    assert proposed_after(rig, 19) == [20]
     rig.consensus.commit()
     return rig
 
@@ -30,6 +32,30 @@ def busy(rig):
 def test_the_delay_ends_when_half_of_the_callers_are_back(busy):
     assert proposed_after(busy, 9) == []
     assert proposed_after(busy, 1) == [10]
+
+
+def test_each_entry_gets_a_new_delay_with_a_lower_target(busy):
+    for target in (10, 9, 9, 8):
+        assert proposed_after(busy, target - 1, 2 * DELAY_S) == []
+        assert proposed_after(busy, 1) == [target]
+        busy.consensus.commit()
+
+
+def test_a_queue_that_fills_an_entry_does_not_wait(busy):
+    busy.submit(Put(b"k", bytes(LIMITS.batch_bytes)))
+    assert proposed_after(busy, 0) == [1]
+
+
+def test_a_keepalive_ends_the_delay(busy):
+    busy.submit(KEEPALIVE)
+    assert proposed_after(busy, 1) == [2]
+
+
+@pytest.mark.parametrize(("idle_s", "entries"), [(0, [1]), (2 * IDLE_S, [1, 10])])
+def test_an_extra_entry_follows_a_keepalive_only_after_the_load_has_ended(busy, idle_s, entries):
+    busy.submit(KEEPALIVE)
+    assert proposed_after(busy, 0, idle_s + LIMITS.gather_ms / 1000) == [1]
+    assert proposed_after(busy, 10) == entries
 
 
 def test_later_commands_do_not_prolong_the_delay(busy):

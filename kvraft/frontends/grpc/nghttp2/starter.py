@@ -8,9 +8,10 @@ import asyncio
 from typing import Final, Protocol
 
 BATCH_CALLS: Final = 64
+"""A batch starts as soon as it has this many calls."""
 BATCH_BYTES: Final = 24 << 10
-"""A batch starts as soon as it has this many calls, or requests of this total size. The limits
-bound the work outside the scheduler's time slices, and the memory outside the budget.
+"""A batch also starts as soon as its requests have this total size. Both limits bound the work
+outside the scheduler's time slices, and the memory outside the budget.
 """
 
 
