@@ -12,6 +12,8 @@ from kvraft.replica.limits import ReplicaLimits
 
 DECAY = 0.95
 """Factor by which the target queue length falls with each entry."""
+MAX_TARGET = 32
+"""This many commands never wait: a larger entry would save less time than the delay costs."""
 IDLE_S = 0.1
 """After this much time without an entry, the earlier entries no longer predict the load."""
 
@@ -44,6 +46,6 @@ class CommitDelay:
     def proposed(self, now: float, commands: int) -> None:
         """Record a new log entry. Small entries need to be recorded only if `is_active`."""
         earlier = self._target * DECAY if now - self._proposed_at < IDLE_S else 0.0
-        self._target = max(earlier, commands / 2)
+        self._target = max(earlier, min(commands / 2, MAX_TARGET))
         self._proposed_at, self._until = now, None
         self.is_active = self._target >= self._min_target

@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, Outcome, Put
-from kvraft.replica.commit_delay import IDLE_S
+from kvraft.replica.commit_delay import IDLE_S, MAX_TARGET
 from kvraft.replica.limits import ReplicaLimits
 
 LIMITS = ReplicaLimits()
@@ -44,6 +44,13 @@ def test_each_entry_gets_a_new_delay_with_a_lower_target(busy):
 def test_a_queue_that_fills_an_entry_does_not_wait(busy):
     busy.submit(Put(b"k", bytes(LIMITS.batch_bytes)))
     assert proposed_after(busy, 0) == [1]
+
+
+def test_a_long_queue_does_not_wait_after_a_still_larger_entry(rig):
+    proposed_after(rig, 4 * MAX_TARGET)
+    rig.consensus.commit()
+    assert proposed_after(rig, MAX_TARGET - 1) == []
+    assert proposed_after(rig, 1) == [MAX_TARGET]
 
 
 def test_a_keepalive_ends_the_delay(busy):
