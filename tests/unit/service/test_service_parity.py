@@ -160,7 +160,7 @@ def make_failing(services: Services, error: Exception) -> None:
         if method.data is None:
             method.handler = handler
         else:
-            method.data = method.data._replace(describe=describe)
+            method.data = replace(method.data, describe=describe)
             method.handler = method.data.handle
 
 
