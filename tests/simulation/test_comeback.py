@@ -118,7 +118,7 @@ def test_a_thousand_clients_come_back_without_a_second_outage(seed):
         late = [each for each in clients if None in (each.written_at, each.seen_at)]
         elected = [line for line in world.log[before:] if " leads term " in line]
         world.until(lambda: all(client.is_over for client in clients), 60.0)
-        world.run(1.0)  # A handler that never starts would cause a warning in a later test.
+        grpc.close()
         assert late == []
         assert len(elected) == 1, "a leader was deposed"
         assert world.violations == []

@@ -54,6 +54,11 @@ class Grpc:
             served = self._served[node.name] = ServedNode(node, process)
         return served
 
+    def close(self) -> None:
+        """Stop all handlers. A handler that never started would cause a warning when collected."""
+        for served in self._served.values():
+            served.loop.end()
+
 
 class ServedNode:
     """Runs a node's gRPC services on its simulated event loop, in place of the gRPC server."""
