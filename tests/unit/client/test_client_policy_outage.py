@@ -16,7 +16,6 @@ from kvraft_client.policy.outage import (
     Turns,
 )
 from kvraft_client.policy.retry import Attempts, Effect, Failure, RetrySettings
-from kvraft_client.policy.timers import GRID_S
 
 ALL = ("a:1", "b:1", "c:1")
 
@@ -147,12 +146,12 @@ def test_clients_connect_to_a_node_without_a_quorum_only_after_time_for_an_elect
     assert admitted(10.0 + ELECTION_S, ["a:1", "c:1"]) == 1
 
 
-@pytest.mark.parametrize("clients", [100, 10_000])
-def test_the_polls_of_a_process_do_not_grow_with_its_clients(clients):
+@pytest.mark.parametrize(("clients", "pause_s"), [(100, 0.75), (125, 1.0), (10_000, 80.0)])
+def test_the_polls_of_a_process_do_not_grow_with_its_clients(clients, pause_s):
     turns = Turns(outage_of())
     turns.clients = clients
 
-    assert clients / 125 - GRID_S < turns.pause_s(10.0, 0.0) <= clients / 125
+    assert turns.pause_s(10.0, 0.0) == pytest.approx(pause_s)
 
 
 def test_the_polls_of_many_clients_share_a_few_wakeups():
