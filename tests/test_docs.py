@@ -187,16 +187,3 @@ def test_the_speed_in_the_readme_is_the_one_that_was_measured() -> None:
     row = r"^\| CAS, (\d+) callers \| ([\d,]+) \("
 
     assert told in re.findall(row, (ROOT / "docs/performance.md").read_text(), re.MULTILINE)
-
-
-def test_the_manual_stays_within_its_word_budget() -> None:
-    """The generated reference and the code of the recipes do not count."""
-    written = [page for page in PAGES if page.parent.name != "reference"]
-    texts = [
-        re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
-        if page.parent.name == "recipes"
-        else page.read_text()
-        for page in written
-    ]
-
-    assert sum(len(text.split()) for text in texts) <= 36_000

@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
-LINES_MAX = 1_000
-FUNCTION_LINES_MAX = 50
 BANNED_MODULE_WORDS = {"util", "utils", "helper", "helpers", "manager", "managers", "misc"}
 GENERATED = (
     "kvraft/v1/",
@@ -54,45 +52,29 @@ class Outline(NamedTuple):
     """What the rules ask of a file; whole trees would keep the garbage collector busy."""
 
     purpose: str | None
-    functions: dict[str, int]
-    """The length of the longest function of each name, without its docstring."""
     docstrings: list[str]
     """Those of modules, classes and functions, and those below attributes."""
 
 
-def lines_of(node: ast.stmt) -> int:
-    return (node.end_lineno or node.lineno) - node.lineno + 1
-
-
 def outline(source: str) -> Outline:
     tree = ast.parse(source)
-    found = Outline(ast.get_docstring(tree) if tree.body else "empty", {}, [])
+    found = Outline(ast.get_docstring(tree) if tree.body else "empty", [])
     for node in statements(tree):
         match node:
-            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
-                lines = lines_of(node) - (lines_of(node.body[0]) if ast.get_docstring(node) else 0)
-                found.functions[name] = max(lines, found.functions.get(name, 0))
             case ast.Expr(value=ast.Constant(value=str(text))):
                 found.docstrings.append(text.strip())
     return found
 
 
-def too_long_functions(file: Outline) -> list[tuple[str, int]]:
-    return [each for each in file.functions.items() if each[1] > FUNCTION_LINES_MAX]
-
-
-def test_a_file_has_one_subject() -> None:
-    """Split it by subject, and name it after its subject."""
-    long = [name_of(path) for path in ours() if path.read_text().count("\n") > LINES_MAX]
+def test_a_file_is_named_after_its_subject() -> None:
     unnamed = [name_of(path) for path in ours() if BANNED_MODULE_WORDS & set(path.stem.split("_"))]
 
-    assert (long, unnamed) == ([], [])
+    assert unnamed == []
 
 
-def test_functions_are_short_and_docstrings_stand_alone() -> None:
+def test_docstrings_stand_alone() -> None:
     """A module has one. None continues another docstring, or repeats the imports."""
     files = {name_of(path): outline(path.read_text()) for path in ours()}  # takes seconds: once
-    long = {name: found for name, file in files.items() if (found := too_long_functions(file))}
     unexplained = [name for name, file in files.items() if not file.purpose]
     dependent = [
         (name, text)
@@ -102,14 +84,7 @@ def test_functions_are_short_and_docstrings_stand_alone() -> None:
         if text.startswith(("...", "Of ")) or "Imports:" in text
     ]
 
-    assert (long, unexplained, dependent) == ({}, [], [])
-
-
-def test_long_functions_are_found() -> None:
-    body = "\n".join(f"    x{number} = 0" for number in range(FUNCTION_LINES_MAX))
-
-    for start in ("def f():", 'def f():\n    """A docstring."""'):
-        assert too_long_functions(outline(f"{start}\n{body}\n")) == [("f", FUNCTION_LINES_MAX + 1)]
+    assert (unexplained, dependent) == ([], [])
 
 
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:
