@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASES = {"0.1": "2904a27", "0.2": "a96bc7b", "0.3": "b4288447"}
+RELEASES = {"0.1": "2904a27", "0.2": "a96bc7b", "0.3": "b4288447", "0.4": "55b39a3e"}
 """The commit of each release, oldest first."""
 LAST_RELEASE = list(RELEASES)[-1]
 
