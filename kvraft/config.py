@@ -66,6 +66,7 @@ NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
 """Detects values that are not file paths: URLs, Windows paths, or text with a trailing comment."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
 """Detects that a setting holds a file's content, such as a PEM key, instead of the file's path."""
+YEAR_S = 365 * 86_400
 RECOVERY_TOKEN = re.compile("[!-~]{32,512}")
 Values = Mapping[str, Any]
 """Unvalidated values by setting name."""
@@ -183,6 +184,13 @@ def _milliseconds(value: object, *, option: str) -> int:
     return int(text)
 
 
+def _seconds(value: object, *, option: str) -> int:
+    text = str(value)
+    if not (text.isascii() and text.isdigit()) or not 1 <= int(text) <= YEAR_S:
+        raise ConfigError(f"{option}: expected 1 to {YEAR_S} seconds, got {text!r}")
+    return int(text)
+
+
 class ValueType(NamedTuple):
     """How the values of a setting are written and validated."""
 
@@ -224,6 +232,7 @@ SWITCH = ValueType(
 BOOLEAN = SWITCH._replace(argument={"metavar": "true|false", "nargs": "?", "const": "true"})
 MEBIBYTES = ValueType("integer", _mebibytes, {"metavar": "N"}, reads_empty=True)
 MILLISECONDS = MEBIBYTES._replace(read=_milliseconds)
+SECONDS = MEBIBYTES._replace(read=_seconds)
 
 
 # -- The table of settings
@@ -323,6 +332,13 @@ SETTINGS = {each.name: each for each in (
     Setting("peer_tls_optional", SWITCH,
             "Also allow peer connections without TLS, while you switch TLS on or off node by "
             "node."),
+    Setting("require_access_control", BOOLEAN,
+            "Serve only probes, metrics and the recovery token until access control is on, and "
+            "refuse to switch it off. The node does not start with a peer port that would bypass "
+            "access control.", default="false"),
+    Setting("login_ttl_s", SECONDS,
+            "Lifetime of the token that a login with a password gets from this node, in seconds.",
+            fallback="unlimited"),
     Setting("recovery_token_file", FILE,
             "File with a random token of at least 32 characters. Its bearer is an administrator at "
             "this node, and each use is logged. Use it if all administrators are locked out.",
@@ -384,6 +400,9 @@ class ServerConfig:
     client_tls_close_expired: bool
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
+    require_access_control: bool
+    login_ttl_s: int | None
+    """The lifetime of logins, or None for unlimited."""
     recovery_token: bytes | None = field(repr=False)
     audit_log: Path | None
     state_mib: int
@@ -774,6 +793,8 @@ def _build(settings: Values) -> ServerConfig:
         client_tls_close_expired=_value(settings, "client_tls_close_expired"),
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
+        require_access_control=_value(settings, "require_access_control"),
+        login_ttl_s=_value(settings, "login_ttl_s"),
         recovery_token=_recovery_token(_value(settings, "recovery_token_file")),
         audit_log=_value(settings, "audit_log"),
         state_mib=_value(settings, "state_mib"),

@@ -95,6 +95,8 @@ class ServiceLimits:
     """Interval between the progress notifications of an idle etcd watch that has requested them.
     The setting `etcd_progress_ms` changes it.
     """
+    login_ttl_s: int | None = None
+    """Lifetime of a login; None for unlimited. The setting `login_ttl_s` changes it."""
     backup_chunk_bytes: int = 256 << 10
     """Size of the chunks in which a backup is sent."""
     backups: int = 2

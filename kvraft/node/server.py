@@ -272,7 +272,9 @@ class Server:
         return Services(
             self._replica,
             requests=self._limits,
-            limits=replace(limits, etcd_progress_ms=config.etcd_progress_ms),
+            limits=replace(
+                limits, etcd_progress_ms=config.etcd_progress_ms, login_ttl_s=config.login_ttl_s
+            ),
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes,
                 self._certificates.ends,
