@@ -236,12 +236,14 @@ class AccessStatus:
         users: The number of users.
         admins: The enabled users that have the right `admin` and a credential.
         obstacles: The reasons why this client could not switch access control on now.
+        pending_members: In the mode "on", the members that have not confirmed that they enforce it.
     """
 
     mode: Mode
     users: int
     admins: tuple[str, ...]
     obstacles: tuple[str, ...]
+    pending_members: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -316,28 +316,32 @@ class SetAccessModeRequest(_message.Message):
     def __init__(self, mode: _Optional[_Union[AccessMode, str]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class SetAccessModeResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "pending_members")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    PENDING_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    pending_members: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., pending_members: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AccessStatusRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class AccessStatusResponse(_message.Message):
-    __slots__ = ("header", "mode", "users", "admins", "obstacles")
+    __slots__ = ("header", "mode", "users", "admins", "obstacles", "pending_members")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ADMINS_FIELD_NUMBER: _ClassVar[int]
     OBSTACLES_FIELD_NUMBER: _ClassVar[int]
+    PENDING_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     mode: AccessMode
     users: int
     admins: _containers.RepeatedScalarFieldContainer[str]
     obstacles: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., users: _Optional[int] = ..., admins: _Optional[_Iterable[str]] = ..., obstacles: _Optional[_Iterable[str]] = ...) -> None: ...
+    pending_members: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., users: _Optional[int] = ..., admins: _Optional[_Iterable[str]] = ..., obstacles: _Optional[_Iterable[str]] = ..., pending_members: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListRefusalsRequest(_message.Message):
     __slots__ = ()

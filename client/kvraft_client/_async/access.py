@@ -264,13 +264,17 @@ class AsyncAccessControl:
 
     # -- The access mode
 
-    async def set_mode(self, mode: Mode, *, timeout: float | None = None) -> None:
-        """Switch access control on all nodes at once.
+    async def set_mode(self, mode: Mode, *, timeout: float | None = None) -> tuple[str, ...]:
+        """Switch access control for the whole cluster.
 
         Args:
             mode: "off" allows every request. "dry-run" also allows every request, but records those
                 that "on" would refuse (see `refusals`). "on" enforces the rights.
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
+
+        Returns:
+            After a switch to "on", the members that have not confirmed yet that they enforce it.
+            Such a member may still serve its own state to anybody. `status` lists them too.
 
         Raises:
             NotApplied: This client would not be an administrator afterwards, or a peer port would
@@ -280,7 +284,8 @@ class AsyncAccessControl:
         if number is None:
             raise InvalidRequest(f"mode must be 'off', 'dry-run' or 'on', not {mode!r}")
         request = access_pb2.SetAccessModeRequest(mode=number)
-        await self._mutations.send(rpc.SET_ACCESS_MODE, request, timeout=timeout)
+        answer = await self._mutations.send(rpc.SET_ACCESS_MODE, request, timeout=timeout)
+        return tuple(answer.result.pending_members)
 
     async def status(self, *, timeout: float | None = None) -> AccessStatus:
         """Return the access mode, and the obstacles to switching access control on.
@@ -290,7 +295,13 @@ class AsyncAccessControl:
         """
         request = access_pb2.AccessStatusRequest()
         it = (await self._caller.call(rpc.ACCESS_STATUS, request, timeout=timeout)).result
-        return AccessStatus(MODES[it.mode], it.users, tuple(it.admins), tuple(it.obstacles))
+        return AccessStatus(
+            MODES[it.mode],
+            it.users,
+            tuple(it.admins),
+            tuple(it.obstacles),
+            tuple(it.pending_members),
+        )
 
     async def refusals(self, *, timeout: float | None = None) -> Refusals:
         """Ask every endpoint for the requests that it has refused, or would have refused.
