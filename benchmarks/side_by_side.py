@@ -21,6 +21,7 @@ from benchmarks.contenders import (
     OWN,
     PROCESSES,
     READ,
+    RELEASED,
     UNARY,
     Contender,
     contenders,
@@ -30,10 +31,8 @@ from benchmarks.contest import BenchmarkCase, Contest
 from benchmarks.report import Progress, Row
 from benchmarks.sizes import Sizes
 
-GO_WRITERS = BenchmarkCase(GO_CAS, 64, (("etcd", 1.1), ("kvraft 0.3", 1.4)), aims=(("etcd", 1.5),))
-GO_READERS = BenchmarkCase(
-    GO_READ, 64, (("etcd", 0.95), ("kvraft 0.3", 1.4)), aims=(("etcd", 1.5),)
-)
+GO_WRITERS = BenchmarkCase(GO_CAS, 64, (("etcd", 1.1), (RELEASED, 0.9)), aims=(("etcd", 1.5),))
+GO_READERS = BenchmarkCase(GO_READ, 64, (("etcd", 0.95), (RELEASED, 0.9)), aims=(("etcd", 1.5),))
 UNARY_WRITERS = BenchmarkCase(UNARY, 64, (("etcd", 1.3),), aims=(("etcd", 1.7),))
 WRITING_PROCESSES = BenchmarkCase(PROCESSES, 16, (("etcd", 0.9),), aims=(("etcd", 1.1),))
 ONE_WRITER = BenchmarkCase(CAS, 1, (("etcd", 0.7),), aims=(("etcd", 1.0),))

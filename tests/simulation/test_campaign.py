@@ -1,7 +1,7 @@
 """Random runs are valid with all guards, invalid without some, and repeatable."""
 
 import pytest
-from released import environment_of
+from released import RELEASES, environment_of
 
 from kvraft_chaos.simulation.runs import first_failing, run_seed, run_seeds
 
@@ -30,9 +30,7 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize(
-    "release", ["0.1", *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3"))]
-)
+@pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.slow
 def test_replacing_the_nodes_of_a_release_keeps_every_promise(tmp_path, release):
     """Its nodes run the core that it had."""

@@ -4,6 +4,7 @@ import pytest
 from released import environment_of
 
 from kvraft_chaos.simulation.etcd_clients import ETCD
+from kvraft_chaos.simulation.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
 
 
@@ -23,6 +24,16 @@ def test_writes_are_refused_until_a_rolling_upgrade_ends(tmp_path, release):
     run = run_seed(UPGRADE_EVERY, workload=ETCD, released=release and tmp_path)
     assert run.violations == []
     assert run.counts["etcd_refused_before_upgrade"] > 0
+    assert run.counts["etcd_results"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_whole_runs")
+def test_writes_continue_during_an_upgrade_from_the_previous_version():
+    seed = UPGRADE_EVERY * len(OLD_VERSIONS)
+    run = run_seed(seed, workload=ETCD)
+    assert run.violations == []
+    assert "etcd_refused_before_upgrade" not in run.counts
     assert run.counts["etcd_results"] > 0
 
 

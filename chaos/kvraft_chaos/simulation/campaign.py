@@ -169,8 +169,8 @@ class Campaign:
         upgrades: bool = False,
     ) -> None:
         """Prepare a run. `release` is an older release that all nodes run initially, and `horizon`
-        is the duration of fault injection in seconds. With `upgrades`, the nodes start at the
-        previous cluster version even without a `release`.
+        is the duration of fault injection in seconds. With `upgrades`, the nodes start at an
+        older cluster version even without a `release`.
         """
         self._seed = seed
         self._horizon = HORIZON if horizon is None else horizon

@@ -9,13 +9,12 @@ from typing import Final
 from kvraft.core.commands import LeaseKeepAlive, Mutation, SessionOpen
 from kvraft.core.etcd_commands import EtcdRange
 from kvraft.core.results import LeaseResult
-from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.model.locks import CHOSEN_IDS
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import Answering
 from kvraft_chaos.simulation.clients import Clients
-from kvraft_chaos.simulation.etcd_frontend import EtcdFrontend
+from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE, EtcdFrontend
 from kvraft_chaos.simulation.etcd_traffic import EtcdCommands
 from kvraft_chaos.simulation.nemesis import CLIENTS
 from kvraft_chaos.simulation.node import SimulatedNode
@@ -80,7 +79,7 @@ class EtcdClients(Clients):
         deadline: float,
         respond: Answering[object],
     ) -> None:
-        if node.command_version < NEWEST_VERSION:  # an older release has no etcd frontend
+        if node.command_version < ETCD_SINCE:  # an older release has no etcd frontend
             respond(None)
         elif isinstance(request, EtcdRange):
             self._frontend.read(node, request, deadline, respond)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvraft.core.commands import Command, LeaseKeepAlive, Mutation, Outcome, Reason, version_of
-from kvraft.core.etcd_commands import EtcdRange, EtcdWrite
+from kvraft.core.etcd_commands import EtcdPut, EtcdRange, EtcdWrite
 from kvraft.core.history import Moment
 from kvraft.core.results import EtcdResult, Refused, Replayed, Result
 from kvraft.core.versions import FIRST_VERSION
@@ -32,6 +32,8 @@ COUNTED: Final = (
     "etcd_refused_before_upgrade",
     "etcd_range_reads",
 )
+ETCD_SINCE: Final = version_of(EtcdPut(b"key", b""))
+"""The first cluster version with etcd's API."""
 READ_PAUSE: Final = (0.001, 0.3)
 """Range of pauses between two steps of a range read, in seconds. Other writes are applied then."""
 

@@ -13,9 +13,12 @@ from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
+from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.world import World
 
+OLD_VERSIONS = range(NEWEST_VERSION - 1, ETCD_SINCE - 2, -1)
+"""The versions from which consecutive seeds upgrade, down to the last one without etcd's API."""
 REPLACING = (1.0, 12.0)
 """Start and end, in seconds, of the phase in which nodes are randomly upgraded and rolled back."""
 PAUSE = 1.5
@@ -36,9 +39,9 @@ class RollingUpgrade:
     """
 
     def __init__(self, world: World, seed: int, release: Release | None) -> None:
-        """Without a `release`, old nodes run the current code, limited to the previous version."""
+        """Without a `release`, old nodes run the current code, limited to an older version."""
         self._world, self._release = world, release
-        self._old_version = release.version if release else NEWEST_VERSION - 1
+        self._old_version = release.version if release else OLD_VERSIONS[seed % len(OLD_VERSIONS)]
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0

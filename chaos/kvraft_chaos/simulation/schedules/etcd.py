@@ -14,7 +14,7 @@ from kvraft.core.etcd_commands import (
 from kvraft.core.results import EtcdResult
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft_chaos.simulation.etcd_frontend import EtcdFrontend
+from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE, EtcdFrontend
 from kvraft_chaos.simulation.etcd_traffic import YEAR_MS
 from kvraft_chaos.simulation.model_watch import ModelWatch
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
@@ -126,7 +126,7 @@ def etcd_commands_and_replies_match_the_model(world: World) -> Findings:
 @schedule(settings=REPLICA)
 def etcd_commands_wait_for_the_upgrade(world: World) -> Findings:
     """After the upgrade, a follower also accepts a value as large as etcd's limit."""
-    store = Store(world, NEWEST_VERSION - 1)
+    store = Store(world, ETCD_SINCE - 1)
     early = store.write(PUT)
     if not isinstance(early, Denied) or early.reason is not Reason.UPGRADE_PENDING:
         return {"not-refused"}
