@@ -39,6 +39,7 @@ from kvraft.storage.errors import (
     WrongDirectory,
 )
 from kvraft.storage.node_metadata import NodeMetadata
+from kvraft.storage.serving_floor import ServingFloor
 from kvraft.storage.snapshot_file import SnapshotFile, verify_backup
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
@@ -122,6 +123,10 @@ class OpenDisk:
     def save_name(self, name: str) -> None:
         """Save the cluster name that the members have agreed on."""
         self.directory.save_name(name)
+
+    def save_floor(self, floor: ServingFloor) -> None:
+        """Durably save the serving floor, before the node acts on it."""
+        self.directory.floor.save(floor)
 
     @property
     def committed(self) -> Committed | None:

@@ -24,6 +24,7 @@ from kvraft.storage.node_metadata import (
     read_metadata,
 )
 from kvraft.storage.record import read_file, replace_file
+from kvraft.storage.serving_floor import FloorFile
 from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
 
@@ -77,7 +78,9 @@ class DataDirectory:
         # Release 0.3 quarantines this folder as a whole. It would leave an unknown file in `path`
         # behind, and then refuse to start on the directory.
         self._location = Location(disk, self.snapshot_path, self.wal_path)
-        self.small_files = (self._identity, self._cluster, self._location.file, *self.facts.files)
+        self.floor = FloorFile(disk, self.snapshot_path)
+        own = (self._identity, self._cluster, self._location.file, self.floor.file)
+        self.small_files = (*own, *self.facts.files)
         self.ballast_path = f"{path}/{_BALLAST}"
 
     @classmethod

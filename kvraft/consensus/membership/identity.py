@@ -7,6 +7,7 @@ from typing import Final, Protocol
 from kvraft.consensus.interface import Committed, Frontends, TermStart
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
+from kvraft.storage.serving_floor import ServingFloor
 
 ROTATES_SINCE: Final = 4
 """The first cluster version in which all members support disk ID rotation."""
@@ -42,6 +43,8 @@ class NodeIdentity:
     bootstrap_size: int = 0
     """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
     frontends: Frontends | None = None
+    floor: ServingFloor | None = None
+    """The stored serving floor; None for a new directory, and for that of an older release."""
 
 
 class Directory(Protocol):
@@ -55,6 +58,9 @@ class Directory(Protocol):
 
     def save_name(self, name: str) -> None:
         """Save the cluster name that all members have agreed on."""
+
+    def save_floor(self, floor: ServingFloor) -> None:
+        """Save the serving floor."""
 
 
 class LocalNode:
@@ -84,6 +90,10 @@ class LocalNode:
     def save_cluster(self, cluster_id: int, *, rejoining: bool) -> None:
         self.identity = replace(self.identity, cluster_id=cluster_id, rejoining=rejoining)
         self._directory.save_identity(cluster_id, rejoining)
+
+    def save_floor(self, floor: ServingFloor) -> None:
+        self._directory.save_floor(floor)
+        self.identity = replace(self.identity, floor=floor)
 
     def _adopt(self, metadata: NodeMetadata) -> None:
         disk_id = metadata.disk_ids[-1] if metadata.disk_ids else self.original_disk_id
