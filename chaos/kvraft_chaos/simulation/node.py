@@ -37,6 +37,7 @@ from kvraft.replica.interface import BackupReader
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.node_metadata import NodeMetadata, read_metadata
+from kvraft.storage.serving_floor import ServingFloor
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, Store
@@ -248,6 +249,7 @@ class Process:
             command_version=node.command_version,
             endpoint=f"{node.name}:4379",
             metadata=self.directory.facts.metadata,
+            floor=self.directory.floor.stored,
             committed=None if mark is None else Committed(*mark),
             term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
             addresses=node.addresses,
@@ -277,6 +279,9 @@ class Process:
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
         self._save(lambda: self.directory.facts.save(metadata))
+
+    def save_floor(self, floor: ServingFloor) -> None:
+        self._save(lambda: self.directory.floor.save(floor))
 
     def save_name(self, name: str) -> None:
         self._save(lambda: self.directory.save_name(name))
