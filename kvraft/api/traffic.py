@@ -13,6 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.errors import CallError
 from kvraft.core.commands import Outcome, Reason
+from kvraft.replica.activity import Activity, ClusterActivity
 from kvraft.replica.contention import Histogram
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, Denied
@@ -33,6 +34,8 @@ REASONS: Final = (OK, UNANSWERED, *(reason.value for reason in Reason))
 """All values of the `reason` label in the request counters."""
 UNREAD: Final = "unread"
 """Value of the `method` metric label for requests that were rejected before being decoded."""
+POLLED: Final = ("ClusterService/Status", "ClusterService/Members", "AccessService/WhoAmI")
+"""The methods that the console itself polls, which its graph of requests omits."""
 PIPELINE_KINDS: Final[Mapping[str, type]] = {
     field.name: getattr(kv_pb2.PipelineCall(), field.name).__class__
     for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
@@ -198,6 +201,16 @@ class Traffic:
         """The statistics of each type of pipelined call, by the call's protobuf field name."""
         self.piped[""] = self._unread
         self._unused: dict[type, Method] = {}
+        self._node = node
+        self.activity = ClusterActivity(node.name, self.totals)
+
+    def totals(self) -> Activity:
+        """Return this node's counters since it started, with the current time in `seconds`."""
+        ends = [each.ends for each in self.methods if not each.name.startswith(POLLED)]
+        requests = sum(sum(each.values()) for each in ends)
+        errors = requests - sum(each[OK] + each[UNANSWERED] for each in ends)
+        commits = self._node.timings.commit
+        return Activity(self.now(), requests, errors, sum(commits.counts), commits.sum)
 
     @property
     def methods(self) -> list[Method]:

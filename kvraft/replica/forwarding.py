@@ -16,6 +16,7 @@ from kvraft.core.results import Refused, decode_result, encode_result
 from kvraft.core.rights import Denial
 from kvraft.core.versions import records_replacements
 from kvraft.problems import Problem
+from kvraft.replica.activity import Activity
 from kvraft.replica.batcher import late_proposed
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
@@ -38,6 +39,7 @@ class _Kind(IntEnum):
     REPORT = 6  # added in cluster version 4
     EXTENDED_REPORT = 7  # sent only to peers that support version 5
     ANSWER_WITH_DENIAL = 8  # only cluster version 5 has access control
+    REPORT_WITH_ACTIVITY = 9  # sent only to peers that support version 6
 
 
 _HEAD = struct.Struct("<BB")
@@ -47,6 +49,7 @@ _DENIED_HEAD = struct.Struct("<BBQiHHH")
 _HASH_HEAD = struct.Struct("<BBQQqB")
 _REPORT_HEAD = struct.Struct("<BBQQBH")
 _EXTENSION_HEAD = struct.Struct("<BBq?H")
+_ACTIVITY_HEAD = struct.Struct("<BBdQQQd")
 _DENIAL_HEAD = struct.Struct("<BBII")
 _DIGEST_BYTES = (0, 32)
 
@@ -101,6 +104,8 @@ class Report:
     """From the leader, each member that waits for a promotion or a replacement, with the reason."""
     is_peer_port_open: bool = False
     """Whether other hosts can use the sender's peer port without a node's certificate."""
+    activity: Activity | None = None
+    """The sender's work since its previous report. Releases before 0.5 do not send it."""
 
 
 PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
@@ -121,7 +126,11 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
         case HasRoom():
             return _HEAD.pack(_Kind.ROOM, VERSION)
         case Report():
-            return _encode_report(message, with_codes=with_codes)
+            report = _encode_report(message, with_codes=with_codes)
+            if message.activity is None:
+                return report
+            kind = _Kind.REPORT_WITH_ACTIVITY
+            return _ACTIVITY_HEAD.pack(kind, VERSION, *message.activity) + report
 
 
 def _encode_report(report: Report, *, with_codes: bool) -> bytes:
@@ -191,10 +200,20 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:
             return HashReport(nonce, index, revision, digest.hex())
         case _Kind.ROOM:
             return HasRoom()
-        case _Kind.REPORT | _Kind.EXTENDED_REPORT:
-            return _decode_report(data) if kind == _Kind.REPORT else _decode_extended_report(data)
+        case _Kind.REPORT | _Kind.EXTENDED_REPORT | _Kind.REPORT_WITH_ACTIVITY:
+            return _decode_any_report(data)
         case _:
             raise CodecError(f"unknown peer message type {kind}")
+
+
+def _decode_any_report(data: bytes) -> Report:
+    activity = None
+    if data[0] == _Kind.REPORT_WITH_ACTIVITY:
+        activity = Activity._make(_ACTIVITY_HEAD.unpack_from(data)[2:])
+        data = data[_ACTIVITY_HEAD.size :]
+    kind, _ = _HEAD.unpack_from(data)
+    report = _decode_report(data) if kind == _Kind.REPORT else _decode_extended_report(data)
+    return replace(report, activity=activity)
 
 
 def _decode_report(data: bytes) -> Report:

@@ -6,12 +6,15 @@ from typing import NamedTuple
 
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.limits import RequestLimits
+from kvraft.replica.activity import ClusterActivity
 from kvraft.replica.forwarding import Report, encode
 
 SINCE_VERSION = 4
 """The first cluster version in which nodes exchange status reports."""
 DISK_SINCE_VERSION = 5
 """The first version whose nodes report their free disk space, and why members wait."""
+ACTIVITY_SINCE_VERSION = 6
+"""The first version whose nodes report their request rates and commit latency."""
 WAIT_CHARACTERS = 400
 """Maximum length of the reason why one member waits."""
 TEXT_BYTES = 4_096
@@ -34,24 +37,31 @@ class Reports:
         """Time at which each peer was first seen, used to date peers that have sent no report."""
         self._lost: set[str] = set()
         """Peers whose connection has closed since their latest report."""
+        self.activity: ClusterActivity | None = None
+        """Set once this node serves clients. Its reports then include its activity."""
 
     def tell(self, report: Report, now: float) -> None:
         """Send this node's status report to every peer whose version supports status reports."""
         self._newest[self._name] = (0.0, report)
         report = shortened(report)
         plain = replace(report, free_disk_bytes=None, waits=(), is_peer_port_open=False)
-        self._forget_removed()
+        members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        self._forget_removed(members)
+        full = report
+        if self.activity is not None:
+            full = replace(report, activity=self.activity.measure(now))
+            self.activity.sample(members, now)
         for peer, hello in self._consensus.known_peers().items():
             if not says(hello):  # forget the last report of a peer that was downgraded
                 self._newest.pop(peer, None)
                 self._known_since.pop(peer, None)
             elif peer != self._name:
                 self._known_since.setdefault(peer, now)
-                told = report if reports_disk(hello) else plain
+                older = report if reports_disk(hello) else plain
+                told = full if hello.command_version >= ACTIVITY_SINCE_VERSION else older
                 self._consensus.send_to_peer(peer, encode(told, with_codes=hello.reads_codes))
 
-    def _forget_removed(self) -> None:
-        members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
+    def _forget_removed(self, members: set[str]) -> None:
         for said in (self._newest, self._known_since):
             for name in said.keys() - members:
                 del said[name]
@@ -60,6 +70,8 @@ class Reports:
     def take(self, peer: str, report: Report, now: float) -> None:
         self._newest[peer] = (now, report)
         self._lost.discard(peer)
+        if self.activity is not None and report.activity is not None:
+            self.activity.take(peer, report.activity, now)
 
     def on_peer_lost(self, peer: str) -> None:
         self._lost.add(peer)
