@@ -40,6 +40,7 @@ class _Kind(IntEnum):
     EXTENDED_REPORT = 7  # sent only to peers that support version 5
     ANSWER_WITH_DENIAL = 8  # only cluster version 5 has access control
     REPORT_WITH_ACTIVITY = 9  # sent only to peers that support version 6
+    ENFORCING = 10  # sent only to peers that support version 6
 
 
 _HEAD = struct.Struct("<BB")
@@ -51,6 +52,7 @@ _REPORT_HEAD = struct.Struct("<BBQQBH")
 _EXTENSION_HEAD = struct.Struct("<BBq?H")
 _ACTIVITY_HEAD = struct.Struct("<BBdQQQd")
 _DENIAL_HEAD = struct.Struct("<BBII")
+_ENFORCING = struct.Struct("<BBQ?")
 _DIGEST_BYTES = (0, 32)
 
 
@@ -108,7 +110,17 @@ class Report:
     """The sender's work since its previous report. Releases before 0.5 do not send it."""
 
 
-PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
+@value
+class Enforcing:
+    """Confirms that access control is on at the sender, and stays on there after a crash."""
+
+    index: int
+    """The index of the sender's last applied entry."""
+    is_required: bool
+    """Whether the sender runs with `--require-access-control`."""
+
+
+PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report | Enforcing
 
 
 def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
@@ -126,11 +138,15 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
         case HasRoom():
             return _HEAD.pack(_Kind.ROOM, VERSION)
         case Report():
-            report = _encode_report(message, with_codes=with_codes)
-            if message.activity is None:
-                return report
-            kind = _Kind.REPORT_WITH_ACTIVITY
-            return _ACTIVITY_HEAD.pack(kind, VERSION, *message.activity) + report
+            return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
+        case Enforcing():
+            return _ENFORCING.pack(_Kind.ENFORCING, VERSION, message.index, message.is_required)
+
+
+def _encode_activity(report: Report) -> bytes:
+    if report.activity is None:
+        return b""
+    return _ACTIVITY_HEAD.pack(_Kind.REPORT_WITH_ACTIVITY, VERSION, *report.activity)
 
 
 def _encode_report(report: Report, *, with_codes: bool) -> bytes:
@@ -181,7 +197,7 @@ def decode(data: bytes) -> PeerMessage:
         raise CodecError(f"malformed peer message of {len(data)} bytes: {error}") from error
 
 
-def _decode_body(kind: int, data: bytes) -> PeerMessage:
+def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one for each kind
     match kind:
         case _Kind.FORWARD:
             _, _, request_id, left_ms = _FORWARD_HEAD.unpack_from(data)
@@ -202,6 +218,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:
             return HasRoom()
         case _Kind.REPORT | _Kind.EXTENDED_REPORT | _Kind.REPORT_WITH_ACTIVITY:
             return _decode_any_report(data)
+        case _Kind.ENFORCING:
+            return Enforcing(*_ENFORCING.unpack(data)[2:])
         case _:
             raise CodecError(f"unknown peer message type {kind}")
 

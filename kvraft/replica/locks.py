@@ -338,6 +338,10 @@ class LockHub:
         if self._to_wake:
             self._wake_some()
 
+    def revoke_all(self, refused: Refused) -> None:
+        """Close all lock streams, because no client may use this node any more."""
+        self._end_all(Denied(refused.reason, Outcome.UNKNOWN, refused.message))
+
     def stop(self, message: str, leader: str | None) -> None:
         """Close all lock streams at shutdown. Clients can resume their requests elsewhere."""
         self._stopped = message
