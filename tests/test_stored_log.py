@@ -27,7 +27,7 @@ from typing import get_args
 from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
-from kvraft.core.access_commands import AccessCommand, Mode
+from kvraft.core.access_commands import ACCESS_LAYOUTS, Mode
 from kvraft.core.commands import ENTRY_VERSION, decode_entry, unwrapped
 from kvraft.core.etcd_commands import EtcdCommand
 
@@ -89,7 +89,7 @@ def test_a_log_and_a_state_with_users_stay_the_same():
     lines = LOG.with_stem("stored_log_5_access").read_text().splitlines()
     entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
     kinds = {type(unwrapped(each)) for entry in entries for each in entry.commands}
-    assert kinds >= set(get_args(AccessCommand))
+    assert kinds >= {form.kind for form in ACCESS_LAYOUTS.values()}
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
     machine = loaded(stored)

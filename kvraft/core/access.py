@@ -21,6 +21,7 @@ from kvraft.core.access_commands import (
 )
 from kvraft.core.commands import As, BareCommand, Command
 from kvraft.core.layouts import value
+from kvraft.core.logins import Login, Logins
 from kvraft.core.results import Refused
 from kvraft.core.rights import (
     INVALID_CREDENTIAL,
@@ -31,18 +32,44 @@ from kvraft.core.rights import (
     compile_grants,
     lacks,
 )
+from kvraft.core.token_deadlines import TokenDeadlines
 
 BUILT_IN_ROLES: Final[Mapping[str, tuple[Grant, ...]]] = {
     "admin": (Grant(Verb.ADMIN),),
     "operator": (Grant(Verb.SEE), Grant(Verb.OPERATE)),
     "viewer": (Grant(Verb.READ), Grant(Verb.SEE)),
 }
+_ETCD_ROLES: Final = {name: f"etcd:{name}" for name in BUILT_IN_ROLES}
+_ETCD_NAMES: Final = {role: name for name, role in _ETCD_ROLES.items()}
+
+
+def role_of_etcd(name: str) -> str:
+    """Return the name under which a role of etcd's API is stored, beside any built-in role."""
+    return _ETCD_ROLES.get(name, name)
+
+
+def role_for_etcd(role: str) -> str:
+    """Return the name that etcd's API shows for a stored role."""
+    return _ETCD_NAMES.get(role, role)
 
 
 class CredentialKind(IntEnum):
     CERTIFICATE = 1
+    """A name that matches any URI, DNS name or common name of a certificate."""
     TOKEN = 2
     PASSWORD = 3
+    COMMON_NAME = 4
+    """A name that matches only the common name of a certificate."""
+
+
+class CommonName(NamedTuple):
+    """The common name of a certificate, as distinct from any other name in it."""
+
+    name: str
+
+
+Proof = bytes | str | CommonName
+"""What a client presents: a token's digest, or a name in a certificate."""
 
 
 @value
@@ -60,9 +87,14 @@ class Credential:
     expires_unix_ms: int = 0
 
     @property
-    def proof(self) -> bytes | str:
-        """What a client presents: a certificate name or a digest. It is unique in the store."""
+    def proof(self) -> Proof:
+        """What a client presents. It is unique in the store."""
+        if self.kind is CredentialKind.COMMON_NAME:
+            return CommonName(self.name)
         return self.digest or self.name
+
+    def is_expired(self, unix_ms: int) -> bool:
+        return 0 < self.expires_unix_ms <= unix_ms
 
 
 @value
@@ -81,6 +113,10 @@ class User:
         return tuple(each.name for each in self._of_kind(CredentialKind.CERTIFICATE))
 
     @property
+    def common_names(self) -> tuple[str, ...]:
+        return tuple(each.name for each in self._of_kind(CredentialKind.COMMON_NAME))
+
+    @property
     def tokens(self) -> tuple[Credential, ...]:
         """The tokens, including expired ones. A token's ID is its `credential_id`."""
         return self._of_kind(CredentialKind.TOKEN)
@@ -91,11 +127,19 @@ class User:
 
     def is_usable(self, unix_ms: int) -> bool:
         """Return whether the user is enabled, and has a credential that is valid at a time."""
-        is_valid = (not 0 < each.expires_unix_ms <= unix_ms for each in self.credentials)
-        return self.enabled and any(is_valid)
+        return self.enabled and not all(each.is_expired(unix_ms) for each in self.credentials)
 
     def _of_kind(self, kind: CredentialKind) -> tuple[Credential, ...]:
         return tuple(each for each in self.credentials if each.kind is kind)
+
+
+class Owner(NamedTuple):
+    """The user of a lease or a lock request."""
+
+    user_id: int
+    name: str
+    """Empty for a user that was removed before cluster version 6, or without having a lease."""
+    is_removed: bool = False
 
 
 class AuditRecord(NamedTuple):
@@ -123,6 +167,7 @@ class AuditRecord(NamedTuple):
 _OF_RECOVERY = Rights(
     RECOVERY.user, RECOVERY.credential, compile_grants(BUILT_IN_ROLES["admin"]), RECOVERY.credential
 )
+_RESERVED_NAMES = {caller.credential: caller.user for caller in (RECOVERY, NODE)}
 
 
 class Access:
@@ -132,19 +177,24 @@ class Access:
         "_by_id",
         "_by_proof",
         "_edges",
+        "_names",
         "_rights",
+        "lease_quotas",
+        "logins",
         "mode",
         "next_id",
+        "removed_users",
         "revision",
         "roles",
+        "token_deadlines",
         "users",
     )
 
     def __init__(self, mode: Mode = Mode.OFF, revision: int = 0, next_id: int = 1) -> None:
         self.mode = mode
         self.revision = revision
-        """The number of changes to users, roles, credentials and the mode. Whenever it changes,
-        open streams must be checked again. With 0, access control has never been used.
+        """The number of logouts and of changes to users, roles, credentials and the mode. Whenever
+        it changes, open streams must be checked again. With 0, access control has never been used.
         """
         self.next_id = next_id
         """The next ID for a user or a credential."""
@@ -152,8 +202,14 @@ class Access:
         """The users by name, in no particular order. Only the state machine may change them."""
         self.roles: dict[str, tuple[Grant, ...]] = {}
         """The grants of each role that is not built in, sorted by start, end and verb."""
+        self.logins, self.token_deadlines = Logins(), TokenDeadlines()
+        self.lease_quotas: dict[int, int] = {}
+        """The maximum number of leases, by user ID."""
+        self.removed_users: dict[int, str] = {}
+        """The names of the removed users that may still have leases, by user ID."""
+        self._names: dict[int, str] = {}
         self._by_id: dict[int, tuple[Caller, Credential]] = {}
-        self._by_proof: dict[bytes | str, Caller] = {}
+        self._by_proof: dict[Proof, Caller] = {}
         self._rights: dict[int, Rights] = {}  # a cache, by credential ID
         self._edges: dict[tuple[str, ...], Edges] = {}  # a cache, by the names of roles
 
@@ -167,17 +223,39 @@ class Access:
         """
         return self._by_proof.get(token_digest(token))
 
-    def by_certificate(self, names: Iterable[str]) -> Caller | None:
+    def by_certificate(self, names: Iterable[str | CommonName]) -> Caller | None:
         """Return the caller for the first of a verified certificate's names that a user has."""
         return next(filter(None, map(self._by_proof.get, names)), None)
 
-    def by_proof(self, proof: bytes | str) -> Caller | None:
-        """Return the caller for a token's digest or for one certificate name."""
+    def by_proof(self, proof: Proof) -> Caller | None:
+        """Return the caller for a token's digest or one certificate name. Logins are not found."""
         return self._by_proof.get(proof)
 
     def by_credential(self, credential_id: int) -> Caller | None:
         found = self._by_id.get(credential_id)
         return None if found is None else found[0]
+
+    def credential(self, credential_id: int) -> Credential | None:
+        found = self._by_id.get(credential_id)
+        return None if found is None else found[1]
+
+    def login(self, digest: bytes) -> Login | None:
+        """Return the login for a token's digest, or None. The login may have expired."""
+        return self.logins.get(digest)
+
+    def holder(self, secret: bytes | str) -> Caller | None:
+        """Return the caller that has a digest or a name, as a login or as any credential."""
+        if isinstance(secret, str):
+            return self.by_certificate((CommonName(secret), secret))
+        login = self.login(secret)
+        return self.by_proof(secret) if login is None else login.caller
+
+    def owner(self, user_id: int) -> Owner:
+        """Return the user that has or had an ID."""
+        name = self._names.get(user_id) or _RESERVED_NAMES.get(user_id)
+        if name is None:
+            return Owner(user_id, self.removed_users.get(user_id, ""), is_removed=True)
+        return Owner(user_id, name)
 
     # -- authorization
 
@@ -230,17 +308,29 @@ class Access:
     # -- changes, which `access_changes` has checked
 
     def put_user(self, user: User) -> None:
-        self.remove_user(user.name)
-        self.users[user.name] = user
+        self._forget_credentials(user.name, user.credentials)
+        self.users[user.name], self._names[user.user_id] = user, user.name
         for credential in user.credentials:
+            if credential.credential_id in self._by_id:
+                continue
             caller = Caller(user.name, credential.credential_id)
             self._by_id[credential.credential_id] = (caller, credential)
             self._by_proof[credential.proof] = caller
 
     def remove_user(self, name: str) -> None:
-        old = self.users.pop(name, None)
+        self._forget_credentials(name, ())
+        user_id = self.users.pop(name).user_id
+        del self._names[user_id]
+        self.lease_quotas.pop(user_id, None)
+
+    def _forget_credentials(self, name: str, kept: Iterable[Credential]) -> None:
+        """Remove a user's credentials other than `kept`, with their logins and deadlines."""
+        old, kept_ids = self.users.get(name), {each.credential_id for each in kept}
         for credential in () if old is None else old.credentials:
-            del self._by_id[credential.credential_id], self._by_proof[credential.proof]
+            if (credential_id := credential.credential_id) not in kept_ids:
+                del self._by_id[credential_id], self._by_proof[credential.proof]
+                self.logins.remove_all_of(credential_id)
+                self.token_deadlines.forget(credential_id)
 
     def end_change(self) -> None:
         """Count a change, and drop everything that was derived from the old state."""

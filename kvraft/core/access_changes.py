@@ -2,36 +2,56 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import assert_never
+from itertools import islice
+from typing import NamedTuple, assert_never
 
-from kvraft.core.access import BUILT_IN_ROLES, Access, Credential, CredentialKind, User
+from kvraft.core.access import (
+    BUILT_IN_ROLES,
+    Access,
+    Credential,
+    CredentialKind,
+    User,
+    role_of_etcd,
+)
 from kvraft.core.access_commands import (
     ROOT,
+    AddEtcdUser,
     AddToken,
     AddUser,
     Caller,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
+    EndLogin,
     Grant,
+    GrantEtcdRole,
+    LoginCommand,
     Mode,
+    Password,
+    RevokeEtcdRole,
     RevokeToken,
     RightsCommand,
     SetAccess,
+    SetLeaseQuota,
     SetRole,
     Verb,
 )
 from kvraft.core.commands import Reason
+from kvraft.core.layouts import INT64_MAX
 from kvraft.core.limits import (
     CREDENTIALS_PER_USER,
     GRANTS_PER_ROLE,
+    REMOVED_TOKENS_PER_ENTRY,
     ROLE_BYTES,
     ROLES,
     ROLES_PER_USER,
     USERS,
 )
-from kvraft.core.results import AccessResult, Refused
+from kvraft.core.logins import Login
+from kvraft.core.results import AccessResult, Refused, TokenResult
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 
 _ADMIN = Grant(Verb.ADMIN)
 
@@ -41,18 +61,99 @@ class _RefusedError(Exception):
         self.refused = Refused(reason, message)
 
 
+class EntryFacts(NamedTuple):
+    """The cluster version and the times of the entry that is being applied."""
+
+    version: int
+    cluster_time_ms: int
+    unix_ms: int
+
+    def deadline_of(self, token: Credential) -> int:
+        """Return the cluster time at which a token has certainly lived its whole lifetime."""
+        return _after(self.cluster_time_ms, token.expires_unix_ms - token.created_unix_ms)
+
+
+def _after(time_ms: int, duration_ms: int) -> int:
+    return min(time_ms + max(duration_ms, 0), INT64_MAX)
+
+
 def change_access(
-    access: Access, command: RightsCommand, caller: Caller, unix_ms: int
+    access: Access, command: RightsCommand, caller: Caller, entry: EntryFacts
 ) -> AccessResult | Refused:
-    """Apply a command completely, or reject it. `unix_ms` is the wall-clock time of its entry."""
-    draft = _Draft(access, caller, unix_ms)
+    """Apply a command completely, or reject it."""
+    draft = _Draft(access, caller, entry)
     try:
         draft.plan(command)
         draft.refuse_lockout()
     except _RefusedError as error:
         return error.refused
     draft.commit()
-    return AccessResult(access.revision, access.next_id - 1 if isinstance(command, AddToken) else 0)
+    if not isinstance(command, AddToken | CreateToken):
+        return AccessResult(access.revision)
+    token = access.users[command.user].credentials[-1]
+    if token.expires_unix_ms and entry.version >= LIFE_CYCLES_SINCE:
+        access.token_deadlines.put(token.credential_id, entry.deadline_of(token))
+    if isinstance(command, AddToken):
+        return AccessResult(access.revision, token.credential_id)
+    return TokenResult(access.revision, token.credential_id, token.expires_unix_ms)
+
+
+def set_lease_quota(access: Access, command: SetLeaseQuota) -> Refused | None:
+    if (user := access.users.get(command.user)) is None:
+        return _no_user(command.user)
+    if command.max_leases is None:
+        access.lease_quotas.pop(user.user_id, None)
+    else:
+        access.lease_quotas[user.user_id] = command.max_leases
+    return None
+
+
+def change_logins(
+    access: Access, command: LoginCommand, caller: Caller, unix_ms: int
+) -> Refused | None:
+    """Add or end a login. `unix_ms` is the wall-clock time of the entry."""
+    known, rights = access.login(command.digest), access.rights(caller)
+    if isinstance(command, EndLogin):
+        if known is not None and rights is not None and known.caller.user == rights.user:
+            access.logins.remove(command.digest)
+            access.end_change()
+        return None
+    user = None if rights is None else access.users.get(rights.user)
+    if user is None or user.password is None or user.password.credential_id != caller.credential:
+        message = "cannot log in, because the password has changed or the user is disabled"
+        return Refused(Reason.UNAUTHENTICATED, message)
+    login = Login(Caller(user.name, caller.credential), command.expires_unix_ms)
+    if access.holder(command.digest) is None:
+        access.logins.make_room(caller.credential, unix_ms)
+        access.logins.add(command.digest, login)
+    elif known != login:
+        return Refused(Reason.CREDENTIAL_EXISTS, "the login's token is in use; log in again")
+    return None
+
+
+def remove_expired_tokens(access: Access, entry: EntryFacts) -> bool:
+    """Remove a bounded number of tokens that expired long ago. Return whether any was removed.
+
+    No lockout check is needed, because that check ignores expired tokens.
+    """
+    deadlines, now_ms, has_removed = access.token_deadlines, entry.cluster_time_ms, False
+    for token_id in list(islice(deadlines.due(now_ms), REMOVED_TOKENS_PER_ENTRY)):
+        holder, token = access.by_credential(token_id), access.credential(token_id)
+        assert holder is not None, token_id
+        assert token is not None, token_id
+        if token.is_expired(entry.unix_ms):
+            access.put_user(_without(access.users[holder.user], {token_id}))
+            has_removed = True
+        else:  # a wall clock was wrong, or is wrong now
+            deadlines.put(token_id, _after(now_ms, token.expires_unix_ms - entry.unix_ms))
+    if has_removed:
+        access.end_change()
+    return has_removed
+
+
+def _without(user: User, credential_ids: set[int]) -> User:
+    kept = (each for each in user.credentials if each.credential_id not in credential_ids)
+    return replace(user, credentials=tuple(kept))
 
 
 def ordered(grants: Iterable[Grant]) -> tuple[Grant, ...]:
@@ -63,22 +164,32 @@ def ordered(grants: Iterable[Grant]) -> tuple[Grant, ...]:
 class _Draft:
     """The changes of one command. None stands for a user or role that is deleted."""
 
-    def __init__(self, access: Access, caller: Caller, unix_ms: int) -> None:
-        self._access, self._caller, self._unix_ms = access, caller, unix_ms
+    def __init__(self, access: Access, caller: Caller, entry: EntryFacts) -> None:
+        self._access, self._caller, self._entry = access, caller, entry
+        self._unix_ms = entry.unix_ms
         self._users: dict[str, User | None] = {}
         self._roles: dict[str, tuple[Grant, ...] | None] = {}
         self._mode, self._next_id = access.mode, access.next_id
 
-    def plan(self, command: RightsCommand) -> None:
+    def plan(self, command: RightsCommand) -> None:  # noqa: C901, PLR0912 - one case for each command
         match command:
             case AddUser():
                 self._add_user(command)
+            case AddEtcdUser():
+                self._add_etcd_user(command)
+            case GrantEtcdRole():
+                self._grant_etcd_role(command)
+            case RevokeEtcdRole():
+                self._revoke_etcd_role(command)
             case ChangeUser():
                 self._change_user(self._user(command.name), command)
             case DeleteUser():
                 self._users[self._user(command.name).name] = None
             case AddToken():
                 self._add_token(command)
+            case CreateToken(user, digest, label, ttl_ms):
+                expires_unix_ms = _after(self._unix_ms, ttl_ms) if ttl_ms else 0
+                self._add_token(AddToken(user, digest, label, expires_unix_ms))
             case RevokeToken():
                 self._revoke_token(command.token_id)
             case SetRole():
@@ -138,39 +249,61 @@ class _Draft:
     def _user(self, name: str) -> User:
         user = self._access.users.get(name)
         if user is None:
-            raise _RefusedError(Reason.USER_NOT_FOUND, f"user {name!a} does not exist")
+            raise _RefusedError(Reason.USER_NOT_FOUND, _no_user(name).message)
         return user
 
     def _new_id(self) -> int:
         self._next_id += 1
         return self._next_id - 1
 
-    def _add_user(self, command: AddUser) -> None:
-        name = command.name
+    def _new_user(self, name: str) -> User:
         if name in self._access.users:
             raise _RefusedError(Reason.USER_EXISTS, f"user {name!a} already exists")
         _limit(len(self._access.users) + 1, USERS, "users in the store")
-        change = ChangeUser(name, None, command.roles, (), command.certificates)
-        self._change_user(User(name, self._new_id()), replace(change, password=command.password))
+        return User(name, self._new_id())
+
+    def _add_user(self, command: AddUser) -> None:
+        change = ChangeUser(command.name, None, command.roles, (), command.certificates)
+        self._change_user(self._new_user(command.name), replace(change, password=command.password))
+
+    def _add_etcd_user(self, command: AddEtcdUser) -> None:
+        user = self._new_user(command.name)
+        name = Credential(self._new_id(), CredentialKind.COMMON_NAME, user.name)
+        self._put_user(user, [name, *self._new_password(command.password)])
+
+    def _new_password(self, password: Password | None) -> list[Credential]:
+        if password is None:
+            return []
+        kind = CredentialKind.PASSWORD
+        return [Credential(self._new_id(), kind, "", password.digest, password.salt)]
+
+    def _grant_etcd_role(self, command: GrantEtcdRole) -> None:
+        user, role = self._user(command.user), role_of_etcd(command.role)
+        if command.role == "operator" and role not in self._access.roles:
+            role = command.role
+        self._change_user(user, ChangeUser(user.name, grant_roles=(role,)))
+
+    def _revoke_etcd_role(self, command: RevokeEtcdRole) -> None:
+        user, meant = self._user(command.user), (command.role, role_of_etcd(command.role))
+        held = tuple(role for role in user.roles if role in meant)
+        self._change_user(user, ChangeUser(user.name, revoke_roles=held or (command.role,)))
 
     def _change_user(self, user: User, command: ChangeUser) -> None:
         roles = self._changed_roles(user, command)
         removed = set(command.remove_certificates)
-        for name in sorted(removed.difference(user.certificates)):
+        for name in sorted(removed.difference(user.certificates, user.common_names)):
             message = f"user {user.name!a} does not have the certificate name {name!a}"
             raise _RefusedError(Reason.CREDENTIAL_NOT_FOUND, message)
         password = command.password
         old = user.password if password or command.remove_password else None
-        kept = [each for each in user.credentials if each.proof not in removed and each != old]
+        kept = [each for each in user.credentials if _secret(each) not in removed and each != old]
         known = {each.proof for each in kept}
         added = [
             Credential(self._new_id(), CredentialKind.CERTIFICATE, name)
             for name in dict.fromkeys(command.add_certificates)
             if name not in known
         ]
-        if password is not None:
-            kind = CredentialKind.PASSWORD
-            added.append(Credential(self._new_id(), kind, "", password.digest, password.salt))
+        added += self._new_password(password)
         enabled = user.enabled if command.enabled is None else command.enabled
         self._put_user(User(user.name, user.user_id, enabled, roles, tuple(kept)), added)
 
@@ -188,17 +321,31 @@ class _Draft:
 
     def _put_user(self, user: User, added: list[Credential]) -> None:
         """Stage a user together with new credentials."""
-        kept = {each.proof for each in user.credentials}
+        kept = set(map(_secret, user.credentials))
         for new in added:
-            holder = self._access.by_proof(new.proof)
-            if holder is not None and (holder.user != user.name or new.proof in kept):
+            holder = self._access.holder(_secret(new))
+            is_taken = _secret(new) in kept or self._access.login(new.digest) is not None
+            if holder is not None and (holder.user != user.name or is_taken):
                 what = "the secret" if new.digest else f"the certificate name {new.name!a}"
                 message = f"{what} already identifies user {holder.user!a}"
                 raise _RefusedError(Reason.CREDENTIAL_EXISTS, message)
+        if self._entry.version >= LIFE_CYCLES_SINCE:
+            user = self._without_expired(user, added)
         dated = (replace(each, created_unix_ms=self._unix_ms) for each in added)
         credentials = (*user.credentials, *dated)
         _limit(len(credentials), CREDENTIALS_PER_USER, "credentials for one user")
         self._users[user.name] = replace(user, credentials=credentials)
+
+    def _without_expired(self, user: User, added: list[Credential]) -> User:
+        """Remove the expired tokens that give way to new credentials."""
+        tokens = (each for each in user.credentials if each.is_expired(self._unix_ms))
+        expired = [each.credential_id for each in sorted(tokens, key=lambda it: it.expires_unix_ms)]
+        if any(each.kind is CredentialKind.TOKEN for each in added):
+            deadlines, now_ms = self._access.token_deadlines, self._entry.cluster_time_ms
+            certain = {token_id for token_id in expired if deadlines.has_passed(token_id, now_ms)}
+            user, expired = _without(user, certain), [it for it in expired if it not in certain]
+        excess = len(user.credentials) + len(added) - CREDENTIALS_PER_USER
+        return _without(user, set(expired[: max(excess, 0)]))
 
     def _add_token(self, command: AddToken) -> None:
         token = Credential(self._new_id(), CredentialKind.TOKEN, command.label, command.digest)
@@ -210,8 +357,7 @@ class _Draft:
         user = None if holder is None else self._user(holder.user)
         if user is None or all(each.credential_id != token_id for each in user.tokens):
             raise _RefusedError(Reason.CREDENTIAL_NOT_FOUND, f"token {token_id} does not exist")
-        kept = tuple(each for each in user.credentials if each.credential_id != token_id)
-        self._users[user.name] = replace(user, credentials=kept)
+        self._users[user.name] = _without(user, {token_id})
 
     # -- roles
 
@@ -271,6 +417,14 @@ class _Draft:
         if not may:
             advice = "use the credential of an enabled user that has the role admin"
             raise _RefusedError(Reason.LOCKOUT, f"cannot switch access control on: {why}; {advice}")
+
+
+def _secret(credential: Credential) -> bytes | str:
+    return credential.digest or credential.name
+
+
+def _no_user(name: str) -> Refused:
+    return Refused(Reason.USER_NOT_FOUND, f"user {name!a} does not exist")
 
 
 def _refuse_built_in(role: str) -> None:

@@ -1,8 +1,9 @@
 """The commands that change users, roles, credentials, the access mode and quotas.
 
-All of them need cluster version 5 and the verb ADMIN. Each is a `Mutation`, so it can have a
-request ID. It returns an `AccessResult` or `Refused`, and creates no revision. A rejected command
-changes nothing. `access_validation` states the rules for names and sizes.
+All of them need cluster version 5 or 6, and all but the `LoginCommand`s need the verb ADMIN. Each
+is a `Mutation`, so it can have a request ID. It returns an `AccessResult` or `Refused`, and creates
+no revision. A rejected command changes nothing. `access_validation` states the rules for names and
+sizes.
 
 While the mode is ON, a change is rejected with LOCKOUT if it would remove the last enabled user
 that has both ADMIN and an unexpired credential. Exceeding a bound in `limits` is ACCESS_LIMIT.
@@ -58,6 +59,8 @@ class Verb(IntEnum):
     """Transfer leadership, change members, hash the state, and compact. It has no range."""
     ADMIN = 6
     """Everything, including users, backups, invariants, guards and quotas. It has no range."""
+    BACKUP = 7
+    """Take backups, which contain all data. It has no range, and needs cluster version 6."""
 
 
 class Grant(NamedTuple):
@@ -131,6 +134,17 @@ class AddUser:
 
 
 @value
+class AddEtcdUser:
+    """Create an enabled user that certificates identify only by their common name, as in etcd.
+
+    The errors are USER_EXISTS and CREDENTIAL_EXISTS.
+    """
+
+    name: str
+    password: Password | None = None
+
+
+@value
 class ChangeUser:
     """Change a user atomically. Removals come first. Adding what the user has is no error.
 
@@ -144,14 +158,42 @@ class ChangeUser:
     revoke_roles: tuple[str, ...] = ()
     add_certificates: tuple[str, ...] = ()
     remove_certificates: tuple[str, ...] = ()
+    """Certificate names or common names."""
     password: Password | None = None
     """A new password, which invalidates the token of the old password."""
     remove_password: bool = False
 
 
 @value
+class GrantEtcdRole:
+    """Give a user the role that etcd's API calls `role`: see `access.role_of_etcd`.
+
+    `operator` is the built-in role unless that API has added a role of this name. The errors are
+    USER_NOT_FOUND and ROLE_NOT_FOUND.
+    """
+
+    user: str
+    role: str
+
+
+@value
+class RevokeEtcdRole:
+    """Take from a user the role that etcd's API calls `role`, and a built-in role of that name.
+
+    The errors are USER_NOT_FOUND, and ROLE_NOT_GRANTED if the user has neither role.
+    """
+
+    user: str
+    role: str
+
+
+@value
 class DeleteUser:
-    """Delete a user with its credentials. Its leases and locks expire. Error: USER_NOT_FOUND."""
+    """Delete a user with its credentials and its lease quota. Error: USER_NOT_FOUND.
+
+    The user's leases and locks remain until they expire. From cluster version 6 on, the result is a
+    `RemovalResult` if the user has leases.
+    """
 
     name: str
 
@@ -167,8 +209,23 @@ class AddToken:
     """The wall-clock time from which the token is invalid, or 0 for never.
 
     Cluster time would extend a token by every outage, and a restore would revive it. The node that
-    receives a request therefore checks the expiry with its own clock, and `apply` ignores it.
+    receives a request therefore checks the expiry with its own clock, and `apply` does not.
+
+    From cluster version 6 on, a token is removed once it has expired by both the wall clock and
+    cluster time: when its user gets another token, or else after `EXPIRED_TOKEN_MS`. At the limit
+    of credentials, the token that expired first by the wall clock gives way to a new credential.
     """
+
+
+@value
+class CreateToken:
+    """Like `AddToken`, but every attempt of a request is equal. The result is a `TokenResult`."""
+
+    user: str
+    digest: bytes = field(repr=False)
+    label: str = ""
+    ttl_ms: int = 0
+    """The token's lifetime from the wall-clock time of the entry, or 0 for no limit."""
 
 
 @value
@@ -243,18 +300,58 @@ class SetQuota:
         return self.max_keys is None and self.max_bytes is None
 
 
+@value
+class SetLeaseQuota:
+    """Limit a user's leases, including those of locks and of writes with a TTL.
+
+    A command of that user is rejected with QUOTA_EXCEEDED if its net effect raises their number,
+    and the result is above the limit. A quota may be set below the present use. The error of this
+    command is USER_NOT_FOUND.
+    """
+
+    user: str
+    max_leases: int | None = None
+    """None removes the quota."""
+
+
+@value
+class AddLogin:
+    """Add a token that stands for the caller's password, and ends with it at the latest.
+
+    The command removes the user's oldest logins if they have expired or the user has too many. The
+    errors are UNAUTHENTICATED, in every mode, unless the caller's credential is a valid password,
+    and CREDENTIAL_EXISTS. Repeating the command changes nothing.
+    """
+
+    digest: bytes = field(repr=False)
+    expires_unix_ms: int = 0
+    """The wall-clock time from which nodes reject the login, or 0 for never."""
+
+
+@value
+class EndLogin:
+    """Remove a login if it belongs to the caller's user. Otherwise nothing changes."""
+
+    digest: bytes = field(repr=False)
+
+
 RightsCommand = (
     AddUser
+    | AddEtcdUser
     | ChangeUser
+    | GrantEtcdRole
+    | RevokeEtcdRole
     | DeleteUser
     | AddToken
+    | CreateToken
     | RevokeToken
     | SetRole
     | ChangeRole
     | DeleteRole
     | SetAccess
 )
-AccessCommand = RightsCommand | SetQuota
+AccessCommand = RightsCommand | SetQuota | SetLeaseQuota
+LoginCommand = AddLogin | EndLogin
 
 
 # -- Encoding
@@ -292,3 +389,13 @@ ACCESS_LAYOUTS: dict[int, Form[Any]] = {
     47: QUOTA,
 }
 """The codecs by command type. They share their type numbers with the codecs in `commands`."""
+LIFE_CYCLE_LAYOUTS: dict[int, Form[Any]] = {
+    48: layout(AddEtcdUser, name=TEXT_8, password=_PASSWORD),
+    49: layout(GrantEtcdRole, user=TEXT_8, role=TEXT_8),
+    50: layout(RevokeEtcdRole, user=TEXT_8, role=TEXT_8),
+    51: layout(CreateToken, ttl_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8),
+    52: layout(SetLeaseQuota, "max_leases", max_leases=INT64, user=TEXT_8),
+    53: layout(AddLogin, expires_unix_ms=INT64, digest=BYTES_8),
+    54: layout(EndLogin, digest=BYTES_8),
+}
+"""The codecs of the commands that need cluster version 6."""

@@ -1,4 +1,4 @@
-"""The snapshot encoding of users, roles and quotas, and the checks that loading them makes."""
+"""The snapshot encoding of users, roles, logins and quotas, and the checks that loading makes."""
 
 from struct import Struct
 
@@ -10,6 +10,7 @@ from kvraft.core.layouts import (
     BYTES_8,
     BYTES_16,
     FLAG,
+    I64,
     INT64,
     TEXT_8,
     TEXT_16,
@@ -21,10 +22,13 @@ from kvraft.core.layouts import (
     maybe,
     one_of,
 )
+from kvraft.core.logins import Login
 from kvraft.core.prefixes import prefix_end
 from kvraft.core.quotas import Quota
 
 ACCESS_HEAD = Struct("<B2q2I")  # mode, revision, next ID, number of roles, number of users
+_PAIR = Struct("<2q")  # a token's ID and deadline, or a user's ID and lease quota
+_LOGIN = Struct(f"<2q{DIGEST_BYTES}s")  # the password's credential ID, the expiry, the digest
 _CREDENTIAL = layout(
     Credential,
     kind=one_of(CredentialKind),
@@ -52,14 +56,28 @@ def encode_role(name: str, grants: tuple[Grant, ...]) -> bytes:
     return TEXT_8.encode(name) + GRANTS.encode(grants)
 
 
+def encode_pair(pair: tuple[int, int]) -> bytes:
+    return _PAIR.pack(*pair)
+
+
+def encode_login(digest: bytes, login: Login) -> bytes:
+    return _LOGIN.pack(login.caller.credential, login.expires_unix_ms, digest)
+
+
+def encode_removed_user(user: tuple[int, str]) -> bytes:
+    return I64.pack(user[0]) + TEXT_8.encode(user[1])
+
+
 class LoadedAccess:
     """Loads the roles and then the users, each in the order of their names."""
 
     def __init__(self, head: Reader) -> None:
         mode, revision, next_id, self.role_count, self.user_count = head.unpack(ACCESS_HEAD)
         head.finish()
-        if mode not in set(Mode) or revision <= 0 or next_id <= 0:
+        if mode not in set(Mode) or revision < 0 or next_id <= (0 if revision else 1):
             raise CodecError("corrupt snapshot: the access mode or its counters are out of range")
+        if not revision and (mode != Mode.OFF or self.role_count or self.user_count):
+            raise CodecError("corrupt snapshot: access control is in use, but has no revision")
         self.access = Access(Mode(mode), revision, next_id)
         self._ids: set[int] = set()
 
@@ -76,9 +94,9 @@ class LoadedAccess:
         user, access = USER.read(reader), self.access
         reader.finish()
         ids = {user.user_id, *(each.credential_id for each in user.credentials)}
-        proofs = {each.proof for each in user.credentials if _is_complete(each)}
+        proofs = {each.digest or each.name for each in user.credentials if _is_complete(each)}
         is_unique = len(ids) - 1 == len(proofs) == len(user.credentials)
-        is_new = self._ids.isdisjoint(ids) and not any(map(access.by_proof, proofs))
+        is_new = self._ids.isdisjoint(ids) and not any(map(access.holder, proofs))
         is_issued = min(ids) > 0 and max(ids) < access.next_id
         has_roles = all(
             it == ROOT or it in BUILT_IN_ROLES or it in access.roles for it in user.roles
@@ -91,8 +109,45 @@ class LoadedAccess:
 
 
 def _is_complete(credential: Credential) -> bool:
-    is_certificate = credential.kind is CredentialKind.CERTIFICATE
+    is_certificate = credential.kind in (CredentialKind.CERTIFICATE, CredentialKind.COMMON_NAME)
     return len(credential.digest) == (0 if is_certificate else DIGEST_BYTES)
+
+
+# -- Items that refer to the loaded users
+
+
+def load_token_deadline(access: Access, reader: Reader) -> None:
+    token_id, deadline_ms = reader.unpack(_PAIR)
+    token = access.credential(token_id)
+    is_next = not access.token_deadlines.table.count(token_id, None)
+    if token is None or not token.expires_unix_ms or deadline_ms < 0 or not is_next:
+        raise CodecError(f"corrupt snapshot: the deadline of token {token_id} is invalid")
+    access.token_deadlines.put(token_id, deadline_ms)
+
+
+def load_login(access: Access, reader: Reader) -> None:
+    password_id, expires_unix_ms, digest = reader.unpack(_LOGIN)
+    caller, password = access.by_credential(password_id), access.credential(password_id)
+    is_password = password is not None and password.kind is CredentialKind.PASSWORD
+    if caller is None or not is_password or expires_unix_ms < 0 or access.holder(digest):
+        raise CodecError(f"corrupt snapshot: a login of credential {password_id} is invalid")
+    access.logins.add(digest, Login(caller, expires_unix_ms))
+
+
+def load_lease_quota(access: Access, reader: Reader) -> None:
+    user_id, limit = reader.unpack(_PAIR)
+    is_next = user_id > next(reversed(access.lease_quotas), 0)
+    if access.owner(user_id).is_removed or limit < 0 or not is_next:
+        raise CodecError(f"corrupt snapshot: the lease quota of user {user_id} is invalid")
+    access.lease_quotas[user_id] = limit
+
+
+def load_removed_user(access: Access, reader: Reader) -> None:
+    user_id, name = reader.number(I64), TEXT_8.read(reader)
+    is_next = next(reversed(access.removed_users), 0) < user_id < access.next_id
+    if not (name and is_next and access.owner(user_id).is_removed):
+        raise CodecError(f"corrupt snapshot: the removed user {user_id} is invalid")
+    access.removed_users[user_id] = name
 
 
 def read_quota(reader: Reader, keyspace: Keyspace, previous: Quota | None) -> Quota:

@@ -6,15 +6,23 @@ from collections.abc import Iterable, Iterator
 from kvraft.core.access_commands import (
     DIGEST_BYTES,
     AccessCommand,
+    AddEtcdUser,
+    AddLogin,
     AddToken,
     AddUser,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
+    EndLogin,
     Grant,
+    GrantEtcdRole,
+    LoginCommand,
     Password,
+    RevokeEtcdRole,
     RevokeToken,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
 )
@@ -34,18 +42,24 @@ _SALT_BYTES = 255
 _RESERVED = re.compile(r"\(.*\)").fullmatch  # the form of the names of `RECOVERY` and `NODE`
 
 
-def access_refusal(command: AccessCommand, limits: RequestLimits) -> Refused | None:
+def access_refusal(command: AccessCommand | LoginCommand, limits: RequestLimits) -> Refused | None:
     """Return the first error in a command, or None."""
     return next(filter(None, _checks(command, limits)), None)
 
 
-def _checks(command: AccessCommand, limits: RequestLimits) -> Iterator[Refused | None]:
+def _checks(  # noqa: C901, PLR0912 - one case for each command
+    command: AccessCommand | LoginCommand, limits: RequestLimits
+) -> Iterator[Refused | None]:
     match command:
         case AddUser(name, roles, certificates, password):
             yield _text("name", name)
             if _RESERVED(name):
                 yield invalid("name: a name in parentheses is reserved; choose another name")
             yield from _of_user([roles], [certificates], password)
+        case AddEtcdUser(name, password):
+            yield from _checks(AddUser(name, password=password), limits)
+        case GrantEtcdRole(user, role) | RevokeEtcdRole(user, role):
+            yield _text("name", user) or _text("role", role)
         case ChangeUser():
             yield _text("name", command.name)
             yield from _of_user(
@@ -58,6 +72,15 @@ def _checks(command: AccessCommand, limits: RequestLimits) -> Iterator[Refused |
         case AddToken(user, digest, label, expires_unix_ms):
             yield _text("user", user) or _digest(digest) or below(0, "expires", expires_unix_ms)
             yield _text("label", label) if label else None
+        case CreateToken(user, digest, label, ttl_ms):
+            yield below(0, "ttl_ms", ttl_ms)
+            yield from _checks(AddToken(user, digest, label), limits)
+        case AddLogin(digest, expires_unix_ms):
+            yield _digest(digest) or below(0, "expires", expires_unix_ms)
+        case EndLogin(digest):
+            yield _digest(digest)
+        case SetLeaseQuota(user, max_leases):
+            yield _text("user", user) or below(0, "max_leases", max_leases)
         case RevokeToken(token_id):
             yield below(1, "token_id", token_id)
         case SetRole(name, grants):

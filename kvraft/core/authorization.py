@@ -10,6 +10,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | fencing tokens, `Acquire` | LOCK on each name |
 | `Confirm`, `Release`, a repeated `Acquire` | LOCK on the request's names, and to be its owner |
 | `LeaseGrant`, `EtcdLeaseGrant`, `SessionOpen` | any valid caller, who becomes the owner |
+| `LoginCommand` | any valid caller |
 | attaching a key or lock to a lease | to be its owner, or else the rights to renew it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
 | `Compact`, `Configure`, `HashMarker`, `Upgrade` | OPERATE |
@@ -19,6 +20,8 @@ Owners:
 - A lease, session or lock request without an owner goes to the first user that passes the check.
 - ADMIN may use every lease and lock request, and does not become their owner by that.
 - Leases of etcd's API and of `ttl_ms` are open to every user who has the rights to their contents.
+- From cluster version 6 on, the owner renews a lease without the rights to the keys and locks that
+  other users have attached. Revoking deletes those keys, and still needs the rights, as in etcd.
 - The session of another user is SESSION_EXPIRED, even for ADMIN. Each user has its own idempotency
   keys, and also finds those that were stored without a user.
 - A holder that loses its right can neither renew nor release, so it keeps the lock until its lease
@@ -30,10 +33,11 @@ Owners:
 
 from bisect import bisect_right
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import Any, Final, get_args
 
 from kvraft.core.access import Access
-from kvraft.core.access_commands import NODE, AccessCommand, Grant, Verb
+from kvraft.core.access_commands import NODE, AccessCommand, Grant, LoginCommand, Verb
 from kvraft.core.commands import (
     Acquire,
     As,
@@ -94,6 +98,7 @@ from kvraft.core.rights import (
     compile_grants,
     lacks,
 )
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 
 PROPOSED_BY_NODES: Final = frozenset(
     {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, Upgrade}
@@ -131,11 +136,14 @@ class Authorizer:
         "is_blind",
         "rights",
         "session_owner",
+        "version",
     )
 
     def __init__(
-        self, access: Access, leases: Leases, sessions: Sessions, locks: LockRequests
+        self, access: Access, leases: Leases, sessions: Sessions, locks: LockRequests, version: int
     ) -> None:
+        self.version = version
+        """The cluster version, which the state machine keeps current."""
         self._access, self._leases, self._sessions, self._locks = access, leases, sessions, locks
         self.rights = _OF_NODE
         """The caller's rights, if the caller is valid."""
@@ -236,7 +244,7 @@ class Authorizer:
         elif owner[0] != self.session_owner:
             raise _DeniedError(Denial(no_session(session_id)))
 
-    def lease(self, lease_id: int, *, attaches: bool = False) -> None:
+    def lease(self, lease_id: int, *, attaches: bool = False, renews: bool = False) -> None:
         leases, rights = self._leases, self.rights
         lease, owner = leases.get(lease_id), leases.owners.get(lease_id)
         is_own = owner is not None and owner[0] == rights.user_id
@@ -246,7 +254,9 @@ class Authorizer:
         is_open = lease[2] is not None or lease[3]
         if owner is not None and not (is_own or is_open):
             raise _forbidden(f"lease {lease_id} belongs to another user; grant your own lease")
-        if not self._covers(lease_id):
+        if not self._covers(
+            lease_id, only_own=renews and is_own and self.version >= LIFE_CYCLES_SINCE
+        ):
             raise _forbidden(
                 f"lease {lease_id} has keys or locks for which user {rights.user!r} lacks the"
                 " right; use another lease"
@@ -255,17 +265,31 @@ class Authorizer:
         if owner is None and not is_open:
             self.claims += ((leases.owners, lease_id, (rights.user_id, 0)),)
 
-    def _covers(self, lease_id: int) -> bool:
-        """Return whether the caller may write all keys of a lease, and take all its locks."""
+    def _covers(self, lease_id: int, *, only_own: bool) -> bool:
+        """Return whether the caller may write all keys of a lease, and take all its locks.
+
+        With `only_own`, the keys and locks that other users have attached do not count.
+        """
         rights, locks = self.rights, self._locks
         keys = () if rights.allows(WRITE) else self._leases.attached(lease_id)
         self._keys_left -= len(keys) + locks.lock_count(lease_id)
         if self._keys_left < 0 and self._checked_leases:
             raise _forbidden("the leases of other users have too many keys; split the request")
         if keys and not rights.allows_keys(WRITE, keys):
-            return False
-        requests = map(locks.live, locks.of_lease(lease_id))
-        return all(rights.allows_keys(LOCK, record.names) for record in requests)
+            if not only_own:
+                return False
+            own = list(filterfalse(self._leases.foreign_keys.get, keys))
+            if own and not rights.allows_keys(WRITE, own):
+                return False
+        return all(
+            rights.allows_keys(LOCK, locks.live(request_id).names)
+            or (only_own and self._is_of_other_user(request_id))
+            for request_id in locks.of_lease(lease_id)
+        )
+
+    def _is_of_other_user(self, request_id: int) -> bool:
+        owner = self._locks.owners.get(request_id)
+        return owner is not None and owner[0] != self.rights.user_id
 
     def lock_request(self, request_id: int | None, *, with_lease: bool = False) -> None:
         rights, locks = self.rights, self._locks
@@ -384,14 +408,14 @@ RULES: Final[dict[type, Rule]] = {
     EtcdDelete: _etcd_delete,
     EtcdRange: lambda check, it: check.range(READ, *bounds(it.key, it.range_end)),
     EtcdTxn: _etcd_txn,
-    LeaseKeepAlive: lambda check, it: check.lease(it.lease_id),
+    LeaseKeepAlive: lambda check, it: check.lease(it.lease_id, renews=True),
     LeaseRevoke: lambda check, it: check.lease(it.lease_id),
     Acquire: Authorizer.acquire,
     Confirm: Authorizer.confirm,
     Release: Authorizer.release,
     SessionClose: lambda check, it: check.session(it.session_id),
     Resolve: _resolve,
-    **dict.fromkeys((LeaseGrant, EtcdLeaseGrant, SessionOpen), _anybody),
+    **dict.fromkeys((LeaseGrant, EtcdLeaseGrant, SessionOpen, *get_args(LoginCommand)), _anybody),
     **dict.fromkeys(
         (Compact, Configure, HashMarker, Upgrade), lambda check, _: check.range(Verb.OPERATE)
     ),

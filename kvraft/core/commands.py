@@ -20,7 +20,17 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Any, ClassVar, get_args
 
-from kvraft.core.access_commands import ACCESS_LAYOUTS, CALLER, AccessCommand, Caller
+from kvraft.core.access_commands import (
+    ACCESS_LAYOUTS,
+    CALLER,
+    LIFE_CYCLE_LAYOUTS,
+    AccessCommand,
+    Caller,
+    ChangeRole,
+    LoginCommand,
+    SetRole,
+    Verb,
+)
 from kvraft.core.conditions import OPERAND, Condition, encode_condition, read_condition
 from kvraft.core.etcd_commands import ETCD_LAYOUTS, EtcdCommand
 from kvraft.core.layouts import (
@@ -52,7 +62,7 @@ from kvraft.core.layouts import (
 from kvraft.core.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
 from kvraft.core.reasons import Reason as Reason  # noqa: PLC0414 - exported
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
 
 # -- The actions of an `Update`, applied atomically and in order
 # Each action is a pure function from a key's old value (None if absent) to its new value. An
@@ -500,6 +510,7 @@ Mutation = (
     | Release
     | EtcdCommand
     | AccessCommand
+    | LoginCommand
 )
 """The commands that can carry a request ID (to deduplicate retries) and fencing tokens."""
 
@@ -702,10 +713,11 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     29: CONFIGURATION,
     **ETCD_LAYOUTS,
     **ACCESS_LAYOUTS,
+    **LIFE_CYCLE_LAYOUTS,
 }
 _EXTENDED_CONFIGURE, _AS = 30, 37
 _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5}
-_SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5)
+_SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 
@@ -840,6 +852,10 @@ def version_of(command: Command | Operation) -> int:
         return max([_SINCE[26], *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
     if isinstance(command, Configure) and (command.replacements or command.removals):
         return _SINCE[_EXTENDED_CONFIGURE]
+    if isinstance(command, SetRole | ChangeRole):
+        grants = command.grants if isinstance(command, SetRole) else command.grant + command.revoke
+        if any(grant.verb is Verb.BACKUP for grant in grants):
+            return LIFE_CYCLES_SINCE
     inner = (*command.then, *command.orelse) if isinstance(command, Txn) else ()
     return max((_SINCE.get(_TYPES[command.__class__], FIRST_VERSION), *map(version_of, inner)))
 

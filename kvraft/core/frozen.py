@@ -9,7 +9,15 @@ from struct import Struct
 from typing import NamedTuple
 
 from kvraft.core.access import Access
-from kvraft.core.access_snapshot import ACCESS_HEAD, QUOTA_WITH_USE, USER, encode_role
+from kvraft.core.access_snapshot import (
+    ACCESS_HEAD,
+    QUOTA_WITH_USE,
+    USER,
+    encode_login,
+    encode_pair,
+    encode_removed_user,
+    encode_role,
+)
 from kvraft.core.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
@@ -68,13 +76,20 @@ class Section(IntEnum):
     """Finished lock requests, sorted by the time at which they are forgotten and then by ID."""
     GUARDS = 14
     ACCESS = 15
-    """The mode, roles and users. This section and the next four are omitted while they are empty,
+    """The mode, roles and users. This section and all up to END are omitted while they are empty,
     so a state of an older cluster version keeps its encoding.
     """
     LEASE_OWNERS = 16
     SESSION_OWNERS = 17
     PLACE_OWNERS = 18
     QUOTAS = 19
+    TOKEN_DEADLINES = 20
+    LOGINS = 21
+    """The logins, oldest first."""
+    LEASE_QUOTAS = 22
+    REMOVED_USERS = 23
+    FOREIGN_KEYS = 24
+    """The keys that a user has attached to another user's lease."""
     END = 255
     """An empty final section, which proves that the state was not truncated."""
 
@@ -208,6 +223,7 @@ class FrozenState:
         access: Access,
         owners: tuple[Owners, Owners, Owners],
         quotas: tuple[Quota, ...],
+        foreign_keys: Table[bytes, int],
     ) -> None:
         self.index, self.revision = counters.applied_index, counters.revision
         self.state_bytes = keyspace.size_bytes
@@ -236,6 +252,11 @@ class FrozenState:
         self._lock_requests = self._freeze(lock_requests)
         self._ended = self._freeze(ended)
         self._owners = [self._freeze(each) for each in owners]
+        self._token_deadlines = self._freeze(access.token_deadlines.table)
+        self._logins = self._freeze(access.logins.table)
+        self._lease_quotas = sorted(access.lease_quotas.items())
+        self._removed_users = sorted(access.removed_users.items())
+        self._foreign_keys = self._freeze(foreign_keys)
 
     def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
         view = table.freeze()
@@ -259,6 +280,7 @@ class FrozenState:
             self._lock_request_pieces(),
             self._guard_pieces(),
             self._access_pieces(),
+            self._life_cycle_pieces(),
             (section(Section.END, b""),),
         ):
             for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
@@ -370,7 +392,7 @@ class FrozenState:
     def _access_pieces(self) -> Iterator[bytes]:
         roles, users = self._roles, self._users
         mode, revision, next_id = self._access
-        if revision:
+        if revision or next_id > 1:
             head = ACCESS_HEAD.pack(mode, revision, next_id, len(roles), len(users))
             yield section(Section.ACCESS, head)
             yield from _joined(sized(U32, encode_role(it, roles[it])) for it in sorted(roles))
@@ -380,9 +402,22 @@ class FrozenState:
                 yield section(kind, U32.pack(len(owners)))
                 for chunk in owners.chunks():
                     yield b"".join([OWNER.pack(item_id, *owner) for item_id, owner in chunk])
-        if self._quotas:
-            yield section(Section.QUOTAS, U32.pack(len(self._quotas)))
-            yield from _joined(sized(U32, QUOTA_WITH_USE.encode(it)) for it in self._quotas)
+        yield from _optional(
+            Section.QUOTAS, len(self._quotas), [self._quotas], QUOTA_WITH_USE.encode
+        )
+
+    def _life_cycle_pieces(self) -> Iterator[bytes]:
+        deadlines, logins, keys = self._token_deadlines, self._logins, self._foreign_keys
+        quotas, removed = self._lease_quotas, self._removed_users
+        yield from _optional(
+            Section.TOKEN_DEADLINES, len(deadlines), deadlines.chunks(), encode_pair
+        )
+        yield from _optional(
+            Section.LOGINS, len(logins), logins.chunks(), lambda it: encode_login(*it[1])
+        )
+        yield from _optional(Section.LEASE_QUOTAS, len(quotas), [quotas], encode_pair)
+        yield from _optional(Section.REMOVED_USERS, len(removed), [removed], encode_removed_user)
+        yield from _optional(Section.FOREIGN_KEYS, len(keys), keys.chunks(), lambda it: it[0])
 
 
 def state_hash(state: FrozenState) -> Iterator[str | None]:
@@ -392,6 +427,16 @@ def state_hash(state: FrozenState) -> Iterator[str | None]:
         digest.update(block)
         yield None
     yield digest.hexdigest()
+
+
+def _optional(
+    kind: Section, count: int, chunks: Iterable[Iterable[V]], encode: Callable[[V], bytes]
+) -> Iterator[bytes]:
+    """Encode a section that is omitted while it is empty. Each item has a length prefix."""
+    if count:
+        yield section(kind, U32.pack(count))
+        for chunk in chunks:
+            yield from _joined(sized(U32, encode(item)) for item in chunk)
 
 
 def _joined(items: Iterable[bytes]) -> Iterator[bytes]:

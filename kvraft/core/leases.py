@@ -27,12 +27,38 @@ _OWN_IDS_END = 1 << 48
 """Upper bound of generated lease IDs. IDs that clients choose above it cannot collide with them."""
 
 
+class LeaseOwners(Owners):
+    """The owners of leases, with the leases of each user. A lease never changes its owner."""
+
+    __slots__ = ("_by_user",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._by_user: dict[int, set[int]] = {}
+
+    def put(self, key: int, record: tuple[int, int]) -> None:
+        super().put(key, record)
+        self._by_user.setdefault(record[0], set()).add(key)
+
+    def remove(self, key: int) -> tuple[int, int]:
+        record = super().remove(key)
+        leases = self._by_user[record[0]]
+        leases.remove(key)
+        if not leases:
+            del self._by_user[record[0]]
+        return record
+
+    def leases_of(self, user_id: int) -> Collection[int]:
+        return self._by_user.get(user_id, ())
+
+
 class Leases:
     __slots__ = (
         "_attached",
         "_due",
         "_etcd_ttls",
         "_ttls",
+        "foreign_keys",
         "granted_count",
         "next_id",
         "owners",
@@ -41,7 +67,11 @@ class Leases:
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LeaseRecord] = Table()
-        self.owners = Owners()
+        self.owners = LeaseOwners()
+        self.foreign_keys: Table[bytes, int] = Table()
+        """The keys that a user has attached to another user's lease, with the ID of that lease. A
+        key counts as the owner's again once the owner has written it.
+        """
         self.granted_count = 0
         self.next_id = next_id
         self._attached: dict[int, set[bytes]] = {}
@@ -144,11 +174,14 @@ class Leases:
             del ttls[ttl_ms]
         else:
             ttls[ttl_ms] = count - 1
+        self.owners.forget(lease_id)
         if key is not None:
             return [key]
         self.granted_count -= 1
-        self.owners.forget(lease_id)
-        return sorted(self._attached.pop(lease_id, ()))
+        keys = sorted(self._attached.pop(lease_id, ()))
+        for each in filter(self.foreign_keys.get, keys):
+            self.foreign_keys.remove(each)
+        return keys
 
     def attach(self, lease_id: int, key: bytes) -> None:
         assert not self.is_implicit(lease_id), lease_id
@@ -161,6 +194,8 @@ class Leases:
             return
         keys = self._attached[lease_id]
         keys.remove(key)
+        if self.foreign_keys.get(key):
+            self.foreign_keys.remove(key)
         if not keys:
             del self._attached[lease_id]
 
@@ -237,6 +272,11 @@ class Attachments:
         """The TTL of each single-key lease that the mutation creates, by lease ID."""
         self.next_id = leases.next_id
         """The value of the lease ID counter after this mutation."""
+
+    def growth(self, user_id: int) -> int:
+        """Return the change in the number of leases of the user whose mutation this is."""
+        own = self._leases.owners.leases_of(user_id)
+        return len(self.begun) - sum(lease_id in own for lease_id in self._ended)
 
     def attach(self, lease_id: int | None, ttl_ms: int | None, attached: int) -> int | Refused:
         """Return the ID of the lease that a write gives its key, or an error.

@@ -8,6 +8,10 @@ REVISION_LEAP = 1 << 32
 """A restore adds this offset to revisions and token counters, so that the restored cluster never
 reuses a number that the original cluster issued before or after the backup.
 """
+RESTORED_ID_RANGES = 1 << 20
+"""Number of ranges, each with as many IDs, from which a restored cluster's ID selects the range of
+its users and tokens. Two clusters from the same backup therefore issue different IDs.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -330,7 +334,21 @@ USERS = 1_000
 ROLES = 200
 ROLES_PER_USER = 32
 CREDENTIALS_PER_USER = 64
-"""Maximum number of a user's tokens, certificate names and password together."""
+"""Maximum number of a user's tokens, certificate names and password together. Expired tokens give
+way to new credentials.
+"""
+EXPIRED_TOKEN_MS = _DAY_MS
+"""Time for which an expired token is still listed, so that an operator can explain the refusals."""
+REMOVED_TOKENS_PER_ENTRY = 100
+"""Number of expired tokens that one log entry removes (about 5 ms)."""
+LOGINS_PER_USER = 4_096
+"""Maximum number of a user's logins. A further login ends the oldest one."""
+LOGINS = 100_000
+"""Number of logins in the store (about 50 MB) from which only `RESERVED_LOGINS` applies."""
+RESERVED_LOGINS = 64
+"""Number of logins that each user can have, however many logins other users have."""
+NAMED_LEASES = 100
+"""Maximum number of lease IDs in the result of removing a user."""
 GRANTS_PER_ROLE = 256
 ROLE_BYTES = 64 << 10
 """Maximum total size of the range bounds in one role."""

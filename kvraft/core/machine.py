@@ -12,7 +12,7 @@ from itertools import islice
 from typing import assert_never
 
 from kvraft.core import concealment
-from kvraft.core.access_commands import ANONYMOUS, AccessCommand, Mode
+from kvraft.core.access_commands import ANONYMOUS, AccessCommand, LoginCommand, Mode
 from kvraft.core.access_machine import AccessMachine
 from kvraft.core.commands import (
     EMPTY_SLOT,
@@ -85,7 +85,7 @@ from kvraft.core.results import (
 )
 from kvraft.core.rights import Rights
 from kvraft.core.validation import invalid, shown
-from kvraft.core.versions import ACCESS_SINCE, HELD, keeps_limits, keeps_numbers
+from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE, keeps_limits, keeps_numbers
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
 
 _OtherMutation = (
@@ -97,6 +97,7 @@ _OtherMutation = (
     | Release
     | Compact
     | AccessCommand
+    | LoginCommand
 )
 _OFF, _ON = Mode.OFF, Mode.ON
 
@@ -153,7 +154,8 @@ class StateMachine(AccessMachine):
             self._quotas.count_some(self._keyspace)
         if self._unsettled:
             self._park_grants()
-        self.version = self._next_version
+        if self.version != self._next_version:
+            self._enter_version(self._next_version)
         self._history.trim(self.cluster_time_ms, self.limits)
         self._discard(2 * (self.revision - begun_at) + DISCARDED_PER_APPLY)
         return results
@@ -320,6 +322,10 @@ class StateMachine(AccessMachine):
         if plan.steps:
             if self._quotas.by_prefix and (refused := self._quotas.refuse(plan.steps)):
                 return refused
+            if plan.attachments is not None and self.access.lease_quotas:
+                growth = plan.attachments.growth(self._deduplication.user_id)
+                if refused := self._refuse_leases(growth):
+                    return refused
             self._commit(plan)
         return result
 
@@ -336,6 +342,8 @@ class StateMachine(AccessMachine):
     def _mutate_others(self, mutation: _OtherMutation) -> Result:  # noqa: PLR0911 - one line for each command
         if isinstance(mutation, AccessCommand):
             return self._change_access(mutation)
+        if isinstance(mutation, LoginCommand):
+            return self._change_logins(mutation)
         match mutation:
             case LeaseGrant():
                 return self._grant_lease(mutation)
@@ -384,6 +392,8 @@ class StateMachine(AccessMachine):
                 keyspace.put(key, record)
         if attachments is not None:
             self._leases.next_id = attachments.next_id
+        if self._user and self._leases.foreign_keys:
+            self._adopt_keys(plan.steps)
         self._end_revision(plan.revision, plan.steps)
 
     def _move(self, key: bytes, attached: int, lease_id: int, ttl_ms: int | None) -> None:
@@ -392,10 +402,15 @@ class StateMachine(AccessMachine):
             leases.detach(attached, key)
         if not lease_id:
             return
+        is_attributed = self._user and self.version >= LIFE_CYCLES_SINCE
         if ttl_ms is None:
             leases.attach(lease_id, key)
+            if is_attributed:
+                self._note_attachment(lease_id, key)
         else:
             leases.add(lease_id, ttl_ms, self.cluster_time_ms + ttl_ms, key)
+            if is_attributed:
+                self._own_lease(lease_id)
 
     def _end_revision(self, revision: int, events: list[Event]) -> None:
         self.revision = revision
@@ -417,6 +432,8 @@ class StateMachine(AccessMachine):
                 self.limits = command.limits
             self._members = {member.name: member for member in command.members}
             self._deduplication.sessions.begin_cluster(command.cluster_id)
+            if self.version >= LIFE_CYCLES_SINCE:
+                self._separate_ids()
         return MemberResult(self.cluster_id, "", 0)
 
     def _member_disk(self, command: MemberDisk) -> MemberResult | Refused:
@@ -473,6 +490,9 @@ class StateMachine(AccessMachine):
             self._lock_requests.table,
             self._ended.table,
             self._leases.owners,
+            self._leases.foreign_keys,
+            self.access.logins.table,
+            self.access.token_deadlines.table,
             self._lock_requests.owners,
             self._deduplication.sessions.owners,
         ):
@@ -619,6 +639,8 @@ class StateMachine(AccessMachine):
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
             return
+        if self.access.token_deadlines.next_removal_ms is not None:
+            self._remove_expired_tokens()
         leases, lock_requests = self._due()
         if self.access.mode is _ON:
             lock_requests = self._keep_unconfirmed(lock_requests)
@@ -697,7 +719,7 @@ class StateMachine(AccessMachine):
 
     def _grant_lease(self, command: LeaseGrant) -> LeaseResult | Refused:
         refused = self._leases.refuse_grant(command.lease_id, command.ttl_ms, self.limits)
-        if refused is not None:
+        if refused := refused or self._refuse_leases():
             return refused
         lease_id = self._leases.choose_id() if command.lease_id is None else command.lease_id
         self._leases.reserve_id(lease_id)
@@ -709,7 +731,7 @@ class StateMachine(AccessMachine):
     def _grant_etcd_lease(self, command: EtcdLeaseGrant) -> LeaseResult | Refused:
         leases, ttl_ms = self._leases, command.ttl_ms
         refused = leases.refuse_grant(command.lease_id, ttl_ms, self.limits, is_etcd=True)
-        if refused is not None:
+        if refused := refused or self._refuse_leases():
             return refused
         lease_id = command.lease_id or leases.choose_etcd_id(self.cluster_id)
         leases.reserve_id(lease_id)
@@ -848,7 +870,8 @@ class StateMachine(AccessMachine):
         lease_id = command.lease_id
         if lease_id is None:
             assert command.ttl_ms is not None, "one of them is set"
-            return self._leases.refuse_grant(None, command.ttl_ms, self.limits)
+            refused = self._leases.refuse_grant(None, command.ttl_ms, self.limits)
+            return refused or self._refuse_leases()
         if self._leases.get(lease_id) is None:
             return lease_not_found(lease_id)
         if self._leases.is_implicit(lease_id):

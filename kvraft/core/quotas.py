@@ -1,4 +1,4 @@
-"""Quotas: limits on the number and size of the keys under a prefix."""
+"""Quotas: limits on the number and size of the keys under a prefix, and on a user's leases."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,6 +25,14 @@ class Quota(NamedTuple):
     """None if `used_bytes` is exact. After a quota is set over many keys, each log entry measures
     some of them. Until then, `used_bytes` covers only the keys below this one.
     """
+
+
+class LeaseQuota(NamedTuple):
+    """A user's limit on leases, and the present number."""
+
+    user: str
+    max_leases: int
+    used: int
 
 
 class Quotas:

@@ -143,7 +143,23 @@ class AccessResult:
     access_revision: int
     """`Access.revision` after the command. A command that changes nothing does not raise it."""
     token_id: int = 0
-    """The ID of the token that `AddToken` added."""
+    """The ID of the token that `AddToken` or `CreateToken` added."""
+
+
+@value
+class TokenResult(AccessResult):
+    """The result of `CreateToken`."""
+
+    expires_unix_ms: int = 0
+
+
+@value
+class RemovalResult(AccessResult):
+    """The result of `DeleteUser` for a user whose leases remain."""
+
+    lease_count: int = 0
+    lease_ids: tuple[int, ...] = ()
+    """The lowest IDs of these leases, up to `NAMED_LEASES`."""
 
 
 @value
@@ -308,6 +324,8 @@ Result = (
     | Unmet
     | InvariantResult
     | AccessResult
+    | TokenResult
+    | RemovalResult
     | SessionResult
     | Resolved
     | Replayed
@@ -497,6 +515,14 @@ _KEPT: dict[int, Form[Any]] = {
     21: layout(GuardResult, prefix=BYTES_16),
     25: layout(EtcdResult, revision=INT64, changed=UINT32, outcomes=many(U16, UINT32)),
     26: layout(AccessResult, access_revision=INT64, token_id=INT64),
+    27: layout(TokenResult, access_revision=INT64, token_id=INT64, expires_unix_ms=INT64),
+    28: layout(
+        RemovalResult,
+        access_revision=INT64,
+        token_id=INT64,
+        lease_count=INT64,
+        lease_ids=many(U8, INT64),
+    ),
 }
 """Result types of mutations, which are stored so that a retry gets the same result."""
 _READS: dict[int, Form[Any]] = {

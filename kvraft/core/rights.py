@@ -14,7 +14,7 @@ Edges = dict[Verb, list[bytes]]
 """For each verb, the sorted names at which the granted ranges alternately start and end."""
 
 _FIRST_NAME = b"\0"  # keys and lock names are never empty
-UNRANGED = frozenset({Verb.OPERATE, Verb.ADMIN})
+UNRANGED = frozenset({Verb.OPERATE, Verb.ADMIN, Verb.BACKUP})
 
 
 def compile_grants(grants: Iterable[Grant]) -> Edges:

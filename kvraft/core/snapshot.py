@@ -5,7 +5,14 @@ from dataclasses import replace
 from struct import Struct
 
 from kvraft.core.access import Access
-from kvraft.core.access_snapshot import LoadedAccess, read_quota
+from kvraft.core.access_snapshot import (
+    LoadedAccess,
+    load_lease_quota,
+    load_login,
+    load_removed_user,
+    load_token_deadline,
+    read_quota,
+)
 from kvraft.core.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
@@ -52,7 +59,7 @@ from kvraft.core.frozen import (
     state_hash,
 )
 from kvraft.core.history import NO_FLOOR, Cause, Chunk, History
-from kvraft.core.keyspace import Keyspace, Owners, Record
+from kvraft.core.keyspace import Keyspace, Owners, Record, lease_of
 from kvraft.core.layouts import (
     I64,
     TEXT_8,
@@ -76,7 +83,7 @@ from kvraft.core.locks import (
 from kvraft.core.machine import StateMachine
 from kvraft.core.quotas import Quota
 from kvraft.core.results import Ending
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
 
 # -- Loaders for the parts of a state
 # Each item is validated before it is stored, and an invalid item raises CodecError. All items cost
@@ -449,10 +456,15 @@ class StateLoader:
         guards = yield from self._guards()
         access = yield from self._access()
         sessions, requests = deduplication.sessions, locks.lock_requests
-        yield from self._owners(Section.LEASE_OWNERS, leases.leases.owners, leases.leases.granted)
+        has_life_cycles = version >= LIFE_CYCLES_SINCE
+        may_be_owned = leases.leases.get if has_life_cycles else leases.leases.granted
+        yield from self._owners(Section.LEASE_OWNERS, leases.leases.owners, may_be_owned)
         yield from self._owners(Section.SESSION_OWNERS, sessions.owners, sessions.get)
         yield from self._owners(Section.PLACE_OWNERS, requests.owners, requests.table.get)
         quotas = yield from self._quotas(keyspace)
+        if has_life_cycles:
+            yield from self._life_cycles(access)
+            yield from self._foreign_keys(keyspace, leases.leases)
         (yield from self._section(Section.END)).finish()
         self._loaded = StateMachine(
             counters,
@@ -667,6 +679,28 @@ class StateLoader:
             reader = yield from self._item("quota")
             quotas.append(read_quota(reader, keyspace, quotas[-1] if quotas else None))
         return quotas
+
+    def _life_cycles(self, access: Access) -> Generator[int, None, None]:
+        for kind, load in (
+            (Section.TOKEN_DEADLINES, load_token_deadline),
+            (Section.LOGINS, load_login),
+            (Section.LEASE_QUOTAS, load_lease_quota),
+            (Section.REMOVED_USERS, load_removed_user),
+        ):
+            for _ in (yield from self._optional(kind)):
+                reader = yield from self._item(kind.name)
+                load(access, reader)
+                reader.finish()
+
+    def _foreign_keys(self, keyspace: Keyspace, leases: Leases) -> Generator[int, None, None]:
+        last = b""
+        for _ in (yield from self._optional(Section.FOREIGN_KEYS)):
+            key = (yield from self._item("key")).rest()
+            lease_id = lease_of(keyspace.get(key))
+            if key <= last or not (leases.granted(lease_id) and leases.owners.get(lease_id)):
+                raise CodecError(f"corrupt snapshot: key {key!r} in FOREIGN_KEYS is invalid")
+            leases.foreign_keys.put(key, lease_id)
+            last = key
 
     def _item(self, subject: str) -> Generator[int, None, Reader]:
         size = U32.unpack((yield from self._take(U32.size)))[0]

@@ -5,7 +5,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Self
 
-from kvraft.core.access import Access, AuditRecord
+from kvraft.core.access import Access, AuditRecord, Owner
 from kvraft.core.access_commands import ANONYMOUS, Caller, Verb
 from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import (
@@ -41,7 +41,8 @@ from kvraft.core.locks import (
     pending_locks,
     request_state,
 )
-from kvraft.core.quotas import Quota, Quotas
+from kvraft.core.logins import Logins
+from kvraft.core.quotas import LeaseQuota, Quota, Quotas
 from kvraft.core.results import (
     AcquireResult,
     Ending,
@@ -53,7 +54,7 @@ from kvraft.core.results import (
     Refused,
 )
 from kvraft.core.rights import Denial, Rights
-from kvraft.core.versions import FIRST_VERSION
+from kvraft.core.versions import ACCESS_SINCE, FIRST_VERSION
 
 EMPTY_REVISION = 1
 """The revision of an empty store, as in etcd."""
@@ -168,7 +169,9 @@ class State:
         self.access = access
         """Users, roles and the mode, with the checks for reads and watches."""
         sessions = self._deduplication.sessions
-        self._authorizer = Authorizer(access, self._leases, sessions, self._lock_requests)
+        self._authorizer = Authorizer(
+            access, self._leases, sessions, self._lock_requests, self.version
+        )
         self._unix_ms = 0
         # The rest describes the command that is being applied.
         self._caller, self._user = ANONYMOUS, ""
@@ -187,6 +190,25 @@ class State:
     def lease_owner(self, lease_id: int) -> int:
         """Return the `user_id` of a lease's owner, or 0 if it has none."""
         return (self._leases.owners.get(lease_id) or (0, 0))[0]
+
+    def lease_user(self, lease_id: int) -> Owner | None:
+        """Return the owner of a lease, or None if the lease has none or does not exist."""
+        user_id = self.lease_owner(lease_id)
+        return self.access.owner(user_id) if user_id else None
+
+    def lock_user(self, command: Release) -> Owner | None:
+        """Return the owner of the lock request that a command would end, or None."""
+        request_id = self._lock_requests.released_by(command)
+        owner = None if request_id is None else self._lock_requests.owners.get(request_id)
+        return None if owner is None else self.access.owner(owner[0])
+
+    def lease_quotas(self) -> list[LeaseQuota]:
+        """Return the users' lease quotas with their use, sorted by user."""
+        access, leases_of = self.access, self._leases.owners.leases_of
+        return sorted(
+            LeaseQuota(access.owner(user_id).name, limit, len(leases_of(user_id)))
+            for user_id, limit in access.lease_quotas.items()
+        )
 
     def checked_keys(self, caller: Caller, lease_id: int, *, attaches: bool) -> int:
         """Return the number of keys and locks that are examined if the caller uses a lease."""
@@ -418,13 +440,11 @@ class State:
         """Return the cluster time of the next expiry or postponed work, or None."""
         if self._unsettled or self._quotas.counting:
             return self.cluster_time_ms
-        of_leases, of_requests = (
-            self._leases.next_deadline_ms(),
-            self._lock_requests.next_deadline_ms(),
-        )
-        if of_leases is None or of_requests is None:
-            return of_requests if of_leases is None else of_leases
-        return min(of_leases, of_requests)
+        first = self.access.token_deadlines.next_removal_ms
+        for each in self._leases.next_deadline_ms(), self._lock_requests.next_deadline_ms():
+            if each is not None and (first is None or each < first):
+                first = each
+        return first
 
     def smallest_ttl_ms(self) -> int | None:
         return self._leases.smallest_ttl_ms()
@@ -518,6 +538,7 @@ class State:
                 self._lock_requests.owners,
             ),
             quotas=self._quotas.rows(),
+            foreign_keys=self._leases.foreign_keys,
         )
 
     def successor(self, *, index: int, leap: int) -> Self:
@@ -526,10 +547,16 @@ class State:
         The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
         Sessions, active lock requests and the history are dropped, so old watches cannot resume.
         Idempotency keys and finished lock requests are kept, because clients may still retry them.
-        Users, roles, the access mode and quotas are kept too.
+        Users, roles, the access mode and quotas are kept too. Logins are dropped, because some may
+        have ended after the backup.
         """
         old = self._counters()
         self._leases.next_id += leap
+        self.access.logins = Logins()
+        if self.version >= ACCESS_SINCE:
+            self.access.next_id += leap
+        if self.version == ACCESS_SINCE:  # this version stores the counter only with a revision
+            self.access.revision = self.access.revision or 1
         counters = old._replace(
             applied_index=index,
             revision=old.revision + leap,

@@ -7,7 +7,7 @@ Its texts become part of the replicated state, so they must not change.
 from math import isfinite
 from typing import assert_never
 
-from kvraft.core.access_commands import AccessCommand
+from kvraft.core.access_commands import AccessCommand, LoginCommand
 from kvraft.core.access_validation import access_refusal
 from kvraft.core.commands import (
     Acquire,
@@ -743,7 +743,7 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
             return _expect(expect, limits)
     if isinstance(command, EtcdCommand):
         return etcd_refusal(command, limits, extra)
-    if isinstance(command, AccessCommand):
+    if isinstance(command, AccessCommand | LoginCommand):
         return access_refusal(command, limits)
     match command:
         case LeaseGrant():

@@ -18,6 +18,11 @@ LARGE_VALUES_SINCE = 5
 """The first cluster version that accepts values above 1 MiB."""
 ACCESS_SINCE = 5
 """The first cluster version with users, quotas, and wall-clock times in entries."""
+LIFE_CYCLES_SINCE = 6
+"""The first cluster version with logins, the removal of expired tokens, the verb BACKUP, and lease
+quotas. From this version on, the state also records who wrote a key with a TTL, who attached a key
+to another user's lease, and the names of removed users that have leases.
+"""
 
 
 HELD = 1 << 15

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_args
 
-from kvraft.core.access_commands import AccessCommand, Caller
+from kvraft.core.access_commands import AccessCommand, Caller, LoginCommand
 from kvraft.core.commands import (
     Acquire,
     ActionKind,
@@ -232,6 +232,7 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     As: Traits(takes_space=lambda it: takes_space(it.command)),
     # A revocation must work in an overloaded or full store. The access state has its own bounds.
     **dict.fromkeys(get_args(AccessCommand), Traits(passes=True, cost=EntryCosts.wide)),
+    **dict.fromkeys(get_args(LoginCommand), Traits(passes=True)),
     Request: Traits(takes_space=lambda it: takes_space(it.mutation)),
     Txn: Traits("txn", takes_space=_txn_grows, cost=EntryCosts.txn),
     Get: Traits(),

@@ -8,6 +8,7 @@ from core_traffic import KEYS
 from core_traffic_locks import LOCKS
 
 from kvraft.core import commands as c
+from kvraft.core.access import CommonName, CredentialKind
 from kvraft.core.access_commands import (
     ANONYMOUS,
     NODE,
@@ -21,6 +22,7 @@ from kvraft.core.access_commands import (
 )
 from kvraft.core.limits import RequestLimits
 from kvraft.core.validation import validate
+from kvraft_chaos.model.access import Proof
 from kvraft_chaos.model.callers import OF_NODES
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.needs import attached_lease, parts_of
@@ -35,6 +37,18 @@ def callers_of(access):
     """Return a caller for each credential."""
     users = access.users.items()
     return [Caller(name, proof.credential_id) for name, user in users for proof in user.proofs]
+
+
+def proof_of(credential):
+    kind = credential.kind
+    return Proof(
+        credential.credential_id,
+        credential.digest or credential.name,
+        kind is CredentialKind.PASSWORD,
+        kind is CredentialKind.COMMON_NAME,
+        credential.created_unix_ms if kind is CredentialKind.TOKEN else 0,
+        credential.expires_unix_ms,
+    )
 
 
 class CallerTraffic(EtcdTraffic):
@@ -146,15 +160,15 @@ class CallerPair(EtcdPair):
     def check_directory(self):
         ours, models = self.machine.access, self.model.access
         assert (ours.mode, ours.revision) == (models.mode, models.revision)
+        assert ours.next_id == models.next_id
         assert {name: set(grants) for name, grants in ours.roles.items()} == models.roles
         assert ours.users.keys() == models.users.keys()
         for name, user in ours.users.items():
-            proofs = [(it.credential_id, it.proof, it == user.password) for it in user.credentials]
-            assert (user.user_id, user.enabled, set(user.roles), tuple(proofs)) == models.users[
-                name
-            ]
-            for _, secret, _ in proofs:
-                assert ours.by_proof(secret) == models.identify(secret)
+            proofs = tuple(map(proof_of, user.credentials))
+            assert (user.user_id, user.enabled, set(user.roles), proofs) == models.users[name]
+            for _, secret, *_ in proofs:
+                assert ours.by_proof(secret) == models.identify(secret, is_common_name=False)
+                assert ours.by_certificate([CommonName(secret), secret]) == models.identify(secret)
 
     def check_reads(self, chance):
         ours, models = self.machine.access, self.model.access

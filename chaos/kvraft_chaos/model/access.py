@@ -3,7 +3,7 @@
 A `Directory` is immutable, so that checks can keep the rights of any earlier log entry.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -11,6 +11,7 @@ from kvraft.core import access_commands as a
 from kvraft.core import limits
 from kvraft.core.access_commands import RECOVERY, ROOT, Caller, Grant, Mode, Verb
 from kvraft.core.commands import Reason
+from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE
 from kvraft_chaos.model.values import Refusal
 
 BUILT_IN = {
@@ -18,6 +19,8 @@ BUILT_IN = {
     "operator": frozenset({Grant(Verb.OPERATE), Grant(Verb.SEE)}),
     "viewer": frozenset({Grant(Verb.READ), Grant(Verb.SEE)}),
 }
+ETCD_PREFIX = "etcd:"
+"""Starts the stored name of a role that etcd's API has added under the name of a built-in role."""
 FIRST_KEY = b"\0"
 
 
@@ -27,6 +30,13 @@ class Proof(NamedTuple):
     credential_id: int
     secret: str | bytes
     is_password: bool = False
+    is_common_name: bool = False
+    created_unix_ms: int = 0
+    expires_unix_ms: int = 0
+
+    def is_expired(self, unix_ms: int) -> bool:
+        """Whether the credential is a token whose expiry has been reached."""
+        return self.expires_unix_ms != 0 and unix_ms >= self.expires_unix_ms
 
     @property
     def is_token(self) -> bool:
@@ -41,6 +51,16 @@ class Person(NamedTuple):
     enabled: bool = True
     roles: frozenset[str] = frozenset()
     proofs: tuple[Proof, ...] = ()
+
+
+class Occasion(NamedTuple):
+    """What a change of the directory depends on, besides the command."""
+
+    caller: Caller
+    unix_ms: int = 0
+    version: int = FIRST_VERSION
+    outlived: frozenset[int] = frozenset()
+    """The IDs of the tokens whose lifetime has passed in cluster time."""
 
 
 class Principal(NamedTuple):
@@ -76,6 +96,10 @@ def _within(name: bytes, start: bytes, end: bytes | None) -> bool:
     return start <= name and (end is None or name < end)
 
 
+def _is_usable(user: Person, unix_ms: int) -> bool:
+    return user.enabled and any(not proof.is_expired(unix_ms) for proof in user.proofs)
+
+
 def _require(condition: object, reason: Reason) -> None:
     if not condition:
         raise Refusal(reason)
@@ -100,11 +124,11 @@ class Directory:
             return self._with_rights(caller, user)
         return None
 
-    def identify(self, secret: str | bytes) -> Caller | None:
-        """Return the caller that a certificate name or a digest belongs to."""
+    def identify(self, secret: str | bytes, *, is_common_name: bool = True) -> Caller | None:
+        """Return the caller that a digest or a name in a certificate belongs to."""
         for name, user in self.users.items():
             for proof in user.proofs:
-                if proof.secret == secret:
+                if proof.secret == secret and (is_common_name or not proof.is_common_name):
                     return Caller(name, proof.credential_id)
         return None
 
@@ -127,12 +151,30 @@ class Directory:
 
     # -- Changes
 
-    def changed(self, command: a.RightsCommand, caller: Caller) -> "Directory":
+    def without(self, credential_ids: Collection[int]) -> "Directory":
+        """Return the directory without some credentials, at the same revision."""
+        users = {
+            name: user._replace(
+                proofs=tuple(it for it in user.proofs if it[0] not in credential_ids)
+            )
+            for name, user in self.users.items()
+        }
+        return replace(self, users=users)
+
+    def proofs(self) -> dict[int, Proof]:
+        """Return the credentials of all users, by ID."""
+        return {it.credential_id: it for user in self.users.values() for it in user.proofs}
+
+    def changed(self, command: a.RightsCommand, now: Occasion) -> "Directory":
         """Return the directory after a command, or raise Refusal."""
-        after = self._planned(command, caller)
-        users, roles = after.users.values(), after.roles.values()
-        secrets = [proof.secret for user in users for proof in user.proofs]
+        after = self._planned(command, now)
+        secrets = [proof.secret for proof in after.proofs().values()]
         _require(len(set(secrets)) == len(secrets), Reason.CREDENTIAL_EXISTS)
+        if now.version >= LIFE_CYCLES_SINCE:
+            after = after.without(
+                [it for user in after.users.values() for it in self._spent(user, now)]
+            )
+        users, roles = after.users.values(), after.roles.values()
         sizes = [(len(users), limits.USERS), (len(roles), limits.ROLES)]
         sizes += [(len(user.roles), limits.ROLES_PER_USER) for user in users]
         sizes += [(len(user.proofs), limits.CREDENTIALS_PER_USER) for user in users]
@@ -140,12 +182,33 @@ class Directory:
             size = sum(len(each.start + (each.end or b"")) for each in grants)
             sizes += [(len(grants), limits.GRANTS_PER_ROLE), (size, limits.ROLE_BYTES)]
         _require(all(size <= limit for size, limit in sizes), Reason.ACCESS_LIMIT)
-        admins = [user for user in users if user.enabled and user.proofs and after._is_admin(user)]  # noqa: SLF001 - same class
-        _require(admins or after.mode != Mode.ON, Reason.LOCKOUT)
+        _require(self.is_locked(now.unix_ms) or not after.is_locked(now.unix_ms), Reason.LOCKOUT)
         return self if after == self else replace(after, revision=self.revision + 1)
 
-    def _planned(self, command: a.RightsCommand, caller: Caller) -> "Directory":
+    def is_locked(self, unix_ms: int) -> bool:
+        """Whether the mode is ON, and no administrator can be authenticated."""
+        admins = filter(self._is_admin, self.users.values())
+        return self.mode == Mode.ON and not any(_is_usable(user, unix_ms) for user in admins)
+
+    def _spent(self, user: Person, now: Occasion) -> list[int]:
+        """Return the IDs of the expired tokens that a user loses for its new credentials."""
+        new = [it for it in user.proofs if it.credential_id >= self.next_id]
+        expired = [it for it in user.proofs if it not in new and it.is_expired(now.unix_ms)]
+        has_new_token = any(it.is_token for it in new)
+        outlived = [it for it in expired if has_new_token and it.credential_id in now.outlived]
+        expired.sort(key=lambda it: (it not in outlived, it.expires_unix_ms))
+        count = max(len(outlived), len(user.proofs) - limits.CREDENTIALS_PER_USER)
+        return [it.credential_id for it in expired[:count]]
+
+    def _planned(self, command: a.RightsCommand, now: Occasion) -> "Directory":  # noqa: PLR0911 - one for each command
         match command:
+            case a.AddEtcdUser(name, password):
+                _require(name not in self.users, Reason.USER_EXISTS)
+                proof = Proof(self.next_id + 1, name, is_common_name=True)
+                added = self._with_user(name, Person(self.next_id, proofs=(proof,)), 2)
+                return added._change_user(a.ChangeUser(name, password=password))  # noqa: SLF001 - same class
+            case a.GrantEtcdRole() | a.RevokeEtcdRole():
+                return self._change_user(self._in_own_terms(command))
             case a.AddUser(name, roles, certificates, password):
                 _require(name not in self.users, Reason.USER_EXISTS)
                 change = a.ChangeUser(name, None, roles, (), certificates, password=password)
@@ -156,14 +219,24 @@ class Directory:
             case a.DeleteUser(name):
                 self._user(name)
                 return replace(self, users={n: it for n, it in self.users.items() if n != name})
-            case a.AddToken() | a.RevokeToken():
-                return self._change_tokens(command)
+            case a.AddToken() | a.CreateToken() | a.RevokeToken():
+                return self._change_tokens(command, now.unix_ms)
             case a.SetAccess(mode, for_root):
                 if mode == Mode.ON:
-                    self._check_switch(caller, for_root=for_root)
+                    self._check_switch(now, for_root=for_root)
                 return replace(self, mode=mode)
             case _:
                 return self._change_role(command)
+
+    def _in_own_terms(self, command: a.GrantEtcdRole | a.RevokeEtcdRole) -> a.ChangeUser:
+        name, role = command.user, command.role
+        stored = ETCD_PREFIX + role if role in BUILT_IN else role
+        if isinstance(command, a.GrantEtcdRole):
+            is_built_in = role == "operator" and stored not in self.roles
+            return a.ChangeUser(name, grant_roles=(role if is_built_in else stored,))
+        held = self._user(name).roles & {role, stored}
+        _require(held, Reason.ROLE_NOT_GRANTED)
+        return a.ChangeUser(name, revoke_roles=tuple(held))
 
     def _user(self, name: str) -> Person:
         _require(name in self.users, Reason.USER_NOT_FOUND)
@@ -186,7 +259,7 @@ class Directory:
         ]
         next_id = self.next_id
         for name in command.add_certificates:
-            if all(proof.secret != name for proof in proofs):
+            if all(proof.secret != name or proof.is_common_name for proof in proofs):
                 proofs.append(Proof(next_id, name))
                 next_id += 1
         if password:
@@ -197,10 +270,17 @@ class Directory:
         changed = Person(user.user_id, enabled, roles, tuple(proofs))
         return self._with_user(command.name, changed, next_id - self.next_id)
 
-    def _change_tokens(self, command: a.AddToken | a.RevokeToken) -> "Directory":
-        if isinstance(command, a.AddToken):
+    def _change_tokens(
+        self, command: a.AddToken | a.CreateToken | a.RevokeToken, unix_ms: int
+    ) -> "Directory":
+        if not isinstance(command, a.RevokeToken):
             user = self._user(command.user)
-            proofs = (*user.proofs, Proof(self.next_id, command.digest))
+            if isinstance(command, a.AddToken):
+                expires = command.expires_unix_ms
+            else:
+                expires = command.ttl_ms and unix_ms + command.ttl_ms
+            token = Proof(self.next_id, command.digest, False, False, unix_ms, expires)
+            proofs = (*user.proofs, token)
             return self._with_user(command.user, user._replace(proofs=proofs), 1)
         for name, user in self.users.items():
             kept = [it for it in user.proofs if not (it.is_token and it[0] == command.token_id)]
@@ -224,11 +304,11 @@ class Directory:
         users = {n: user._replace(roles=user.roles - {name}) for n, user in self.users.items()}
         return replace(self, roles=roles, users=users)
 
-    def _check_switch(self, caller: Caller, *, for_root: bool) -> None:
+    def _check_switch(self, now: Occasion, *, for_root: bool) -> None:
         if for_root:
             root = self._user(ROOT)
             _require(self._is_admin(root), Reason.ROLE_NOT_GRANTED)
-            _require(root.enabled and root.proofs, Reason.LOCKOUT)
+            _require(_is_usable(root, now.unix_ms), Reason.LOCKOUT)
         else:
-            principal = self.principal(caller)
+            principal = self.principal(now.caller)
             _require(principal and principal.is_admin, Reason.LOCKOUT)

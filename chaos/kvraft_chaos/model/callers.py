@@ -9,6 +9,7 @@ from kvraft.core import commands as c
 from kvraft.core.access_commands import NODE, Verb
 from kvraft.core.commands import Reason
 from kvraft.core.results import PutResult, Replayed, Resolved, Result, TxnResult
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.etcd import Etcd
 from kvraft_chaos.model.identities import refused
@@ -58,6 +59,8 @@ class Callers(Etcd):
         """Check the leases and lock requests that one part of a command uses."""
         claims = self._use_lease(caller, attached_lease(part), attaches=True)
         match part:
+            case c.LeaseKeepAlive(lease_id) if self._is_creator(caller, lease_id):
+                self._renew_own(caller, lease_id)
             case c.LeaseKeepAlive(lease_id) | c.LeaseRevoke(lease_id):
                 claims += self._use_lease(caller, lease_id, attaches=False)
             case c.Acquire() | c.Confirm():
@@ -66,6 +69,17 @@ class Callers(Etcd):
                 _permit(any(grant.verb in (Verb.LOCK, Verb.ADMIN) for grant in caller.grants))
                 claims += self._use_place(caller, self.released(part), ends_lease=part.end_lease)
         return claims
+
+    def _is_creator(self, caller: Principal, lease_id: int) -> bool:
+        return self.version >= LIFE_CYCLES_SINCE and lease_id in self.leases_of(caller.user_id)
+
+    def _renew_own(self, caller: Principal, lease_id: int) -> None:
+        """Check the rights to the keys and locks of a lease that are not other users'."""
+        keys = set(self.keys_of(lease_id)) - self.leases[lease_id].guests
+        _permit(caller.may_each(Verb.WRITE, keys))
+        for place in self.places_of(lease_id):
+            if place.user is None or place.user.user_id == caller.user_id:
+                _permit(caller.may_each(Verb.LOCK, place.names))
 
     def _use_lease(self, caller: Principal, lease_id: int | None, *, attaches: bool) -> list[Claim]:
         if caller.is_admin or lease_id is None or (lease := self.leases.get(lease_id)) is None:

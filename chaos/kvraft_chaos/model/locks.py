@@ -33,6 +33,7 @@ from kvraft.core.results import (
     ReleaseResult,
     RevokeResult,
 )
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 from kvraft_chaos.model.state import Ended, Lease, Place, State
 from kvraft_chaos.model.values import Refusal
 
@@ -93,8 +94,8 @@ class Locks(State):
     def begin_lease(
         self, lease_id: int, ttl_ms: int, *, implicit: bool = False, is_etcd: bool = False
     ) -> None:
-        """Add a lease. The lease of a key's TTL has no owner."""
-        owner = 0 if implicit else self.user_id
+        """Add a lease. Before cluster version 6, the lease of a key's TTL has no owner."""
+        owner = 0 if implicit and self.version < LIFE_CYCLES_SINCE else self.user_id
         self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit, is_etcd, owner)
 
     def end(self, lease_id: int, cause: Cause) -> int:
@@ -144,9 +145,15 @@ class Locks(State):
         self.check_lease_count()
 
     def check_lease_count(self) -> None:
-        """Reject a new lease if the lease limit is reached."""
+        """Reject a new lease if the lease limit or the caller's quota is reached."""
         if sum(not lease.implicit for lease in self.leases.values()) >= self.limits.leases:
             raise Refusal(Reason.TOO_MANY_LEASES)
+        self.check_lease_quota(len(self.leases_of(self.user_id)) + 1)
+
+    def check_lease_quota(self, count: int) -> None:
+        """Reject a command that raises the number of the caller's leases to `count`."""
+        if self.caller and count > self.lease_quotas.get(self.caller.caller.user, count):
+            raise Refusal(Reason.QUOTA_EXCEEDED)
 
     def describe(self, lease_id: int) -> LeaseDescription:
         """Return the description of a lease, as the store reports it."""

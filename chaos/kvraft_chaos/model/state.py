@@ -2,9 +2,10 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from kvraft.core.access_commands import Caller
 from kvraft.core.commands import Acquire, GuardPrefix, Member, Reason, SetInvariant
 from kvraft.core.etcd_commands import EtcdOperation
 from kvraft.core.history import Cause, Event, Revision
@@ -12,7 +13,7 @@ from kvraft.core.keyspace import Record
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import LockChange
 from kvraft.core.results import Ending, KeyValue
-from kvraft.core.versions import FIRST_VERSION
+from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Directory, Principal
 from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.quotas import Quotas
@@ -34,6 +35,15 @@ class Lease:
     """Whether the lease was granted through etcd's API, so that it creates no revision itself."""
     owner: int = 0
     """The ID of the user that owns the lease, or 0."""
+    guests: frozenset[bytes] = frozenset()
+    """The attached keys of other users, which the owner has not written since they came."""
+
+
+class Login(NamedTuple):
+    """A token that stands for a password."""
+
+    caller: Caller
+    expires_unix_ms: int
 
 
 @dataclass(slots=True, eq=False)
@@ -125,6 +135,13 @@ class State:
     directories: list[Directory] = field(default_factory=lambda: [Directory()])
     """Every value that `access` has had, by its revision."""
     quotas: Quotas = field(default_factory=Quotas)
+    lease_quotas: dict[str, int] = field(default_factory=dict)
+    logins: dict[bytes, Login] = field(default_factory=dict)
+    """The logins by digest, oldest first."""
+    token_deadlines: dict[int, int] = field(default_factory=dict)
+    """For each token that expires, the cluster time at which its lifetime has passed."""
+    removed_users: dict[int, str] = field(default_factory=dict)
+    """The names of the users that had leases when they were removed, by ID."""
 
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
@@ -185,12 +202,25 @@ class State:
         """The ID of the user whose command is being applied, or 0."""
         return self.caller.user_id if self.caller else 0
 
+    def leases_of(self, user_id: int) -> list[int]:
+        """Return the sorted IDs of a user's leases."""
+        return sorted(it for it, lease in self.leases.items() if lease.owner == user_id)
+
     def change(self, key: bytes, entry: KeyValue | None) -> None:
         """Write a key as part of the pending revision, or delete the key if `entry` is None."""
         old = self.entries.pop(key, None)
         if entry is not None:
             self.entries[key] = entry
         self.events.append((key, entry and entry[1:6], old and old[1:6]))
+        if self.version >= LIFE_CYCLES_SINCE:
+            self._track_guest(key, old.lease_id if old else 0, entry.lease_id if entry else 0)
+
+    def _track_guest(self, key: bytes, held: int, lease_id: int) -> None:
+        if (left := self.leases.get(held)) and (held != lease_id or left.owner == self.user_id):
+            self.leases[held] = replace(left, guests=left.guests - {key})
+        lease = self.leases.get(lease_id)
+        if lease and held != lease_id and 0 != lease.owner != self.user_id != 0:
+            self.leases[lease_id] = replace(lease, guests=lease.guests | {key})
 
     def end_revision(self, cause: Cause) -> None:
         """Commit all pending key changes as one new revision."""

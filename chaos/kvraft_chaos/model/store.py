@@ -10,13 +10,12 @@ from typing import Any
 
 from kvraft.core import commands as c
 from kvraft.core import etcd_commands as etcd
-from kvraft.core.access_commands import ANONYMOUS, NODE, AccessCommand, AddToken, Mode, SetQuota
+from kvraft.core.access_commands import NODE, AccessCommand, AddLogin, EndLogin, Mode
 from kvraft.core.commands import Reason
 from kvraft.core.conditions import Condition
 from kvraft.core.history import Cause
 from kvraft.core.limits import REVISION_LEAP
 from kvraft.core.results import (
-    AccessResult,
     LimitsResult,
     MarkerResult,
     MemberResult,
@@ -27,16 +26,17 @@ from kvraft.core.results import (
     Result,
     UpgradeResult,
 )
-from kvraft.core.versions import ACCESS_SINCE, HELD
+from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Principal
-from kvraft_chaos.model.callers import Callers, concealed
+from kvraft_chaos.model.accounts import Accounts
+from kvraft_chaos.model.callers import concealed
 from kvraft_chaos.model.identities import Identities, Outcome, refused
 from kvraft_chaos.model.replies import trimmed
 from kvraft_chaos.model.state import Audited
 from kvraft_chaos.model.values import Documents, Refusal
 
 
-class Model(Callers):
+class Model(Accounts):
     """The reference implementation of the state machine, which tests compare with the real one."""
 
     def apply(self, index: int, entry: c.Entry) -> list[Result]:
@@ -48,6 +48,7 @@ class Model(Callers):
         self.identities.age_out(self.now_ms, self.limits, len(entry.commands))
         self.forget_ended(len(entry.commands))
         self.grants_left = self.limits.grants_per_entry
+        self.remove_expired_tokens()
         self.expire()
         results, self.etcd_steps = [], []
         for command in entry.commands:
@@ -56,6 +57,9 @@ class Model(Callers):
             self.revisions.append(self.revision)
         self.quotas.count(self.entries)
         self.postpone_grants()
+        if self.version < LIFE_CYCLES_SINCE <= self.next_version:
+            self.time_tokens()
+            self.separate_ids()
         self.version = self.next_version
         self.forget_history()
         return results
@@ -72,6 +76,10 @@ class Model(Callers):
         self.identities = Identities(known.next_session_id + REVISION_LEAP, keys=known.keys)
         self.forgotten, self.history_bytes = len(self.history), 0
         self.compacted, self.floor = self.revision, -1
+        self.logins, access = {}, self.access
+        if self.version >= ACCESS_SINCE:
+            revision = max(access.revision, int(self.version == ACCESS_SINCE))
+            self.install(replace(access, next_id=access.next_id + REVISION_LEAP, revision=revision))
 
     def admit(self, command: c.Command) -> Result:
         """Execute a command in the name of its caller, unless access control refuses it."""
@@ -136,7 +144,7 @@ class Model(Callers):
     ) -> Result:
         """Execute a command atomically, rolling back its changes if it is rejected."""
         before = dict(self.entries), dict(self.leases), self.next_lease_id
-        self.entries_before = before[0]
+        self.entries_before, owned = before[0], len(self.leases_of(self.user_id))
         self.events, self.touched, self.written_bytes = [], 0, 0
         self.documents = Documents(self.limits.json_bytes, keeps_numbers=self.version >= 3)
         try:
@@ -145,6 +153,8 @@ class Model(Callers):
             if result is None:
                 result = self.do(command)
                 self.quotas.check(self.entries_before, self.entries)
+                if self.events and (count := len(self.leases_of(self.user_id))) > owned:
+                    self.check_lease_quota(count)
                 self.end_revision(Cause.FENCED if fences else Cause.REQUEST)
         except Refusal as refusal:
             self.entries, self.leases, self.next_lease_id = before
@@ -185,24 +195,10 @@ class Model(Callers):
             etcd.EtcdTxn: self.etcd_write,
             etcd.EtcdLeaseGrant: self.etcd_grant,
             etcd.Compact: self.compact,
+            AddLogin: self.add_login,
+            EndLogin: self.end_login,
         }
         return by_type[type(command)](command)
-
-    def change_access(self, command: AccessCommand) -> AccessResult:
-        """Change users, roles, the mode or a quota."""
-        position, first_id = len(self.revisions), self.access.next_id
-        try:
-            if isinstance(command, SetQuota):
-                self.quotas.set(command, self.entries, self.limits)
-            else:
-                caller = self.caller.caller if self.caller else ANONYMOUS
-                self.access = self.access.changed(command, caller)
-                self.directories[self.access.revision :] = [self.access]
-        except Refusal as refusal:
-            self.audit.append(Audited(position, refusal.reason))
-            raise
-        self.audit.append(Audited(position, None))
-        return AccessResult(self.access.revision, first_id if isinstance(command, AddToken) else 0)
 
     # -- The cluster
 
@@ -213,6 +209,8 @@ class Model(Callers):
             self.limits = command.limits if self.version < 3 else self.limits
             self.members = {member.name: member for member in command.members}
             self.identities.begin_cluster(command.cluster_id)
+            if self.version >= LIFE_CYCLES_SINCE:
+                self.separate_ids()
         return MemberResult(self.cluster_id, "", 0)
 
     def member_disk(self, command: c.MemberDisk) -> MemberResult:

@@ -81,6 +81,11 @@ def test_a_snapshot_has_these_sections():
         "SESSION_OWNERS",
         "PLACE_OWNERS",
         "QUOTAS",
+        "TOKEN_DEADLINES",
+        "LOGINS",
+        "LEASE_QUOTAS",
+        "REMOVED_USERS",
+        "FOREIGN_KEYS",
         "END",
     ]
     assert sections_of(encoding(StateMachine())) == [*list(Section)[:14], Section.END]

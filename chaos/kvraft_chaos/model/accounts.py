@@ -1,0 +1,129 @@
+"""The reference model of access commands, logins, and the removal of expired tokens."""
+
+from dataclasses import replace
+
+from kvraft.core import access_commands as a
+from kvraft.core import limits
+from kvraft.core.commands import Reason
+from kvraft.core.results import AccessResult, RemovalResult, TokenResult
+from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft_chaos.model.access import Directory, Occasion
+from kvraft_chaos.model.callers import Callers
+from kvraft_chaos.model.state import Audited, Login
+from kvraft_chaos.model.values import Refusal
+
+
+class Accounts(Callers):
+    """Changes the directory, and everything that refers to its users and credentials."""
+
+    def change_access(self, command: a.AccessCommand) -> AccessResult:
+        """Change users, roles, the mode or a quota."""
+        position, before = len(self.revisions), self.access
+        try:
+            if isinstance(command, a.SetQuota):
+                self.quotas.set(command, self.entries, self.limits)
+            elif isinstance(command, a.SetLeaseQuota):
+                self._set_lease_quota(command)
+            else:
+                self._change_rights(command)
+        except Refusal as refusal:
+            self.audit.append(Audited(position, refusal.reason))
+            raise
+        self.audit.append(Audited(position, None))
+        revision = self.access.revision
+        match command:
+            case a.AddToken():
+                return AccessResult(revision, before.next_id)
+            case a.CreateToken():
+                token = self.access.proofs()[before.next_id]
+                return TokenResult(revision, token.credential_id, token.expires_unix_ms)
+            case a.DeleteUser(name) if self.version >= LIFE_CYCLES_SINCE:
+                user_id = before.users[name].user_id
+                if ids := self.leases_of(user_id):
+                    self.removed_users[user_id] = name
+                    return RemovalResult(revision, 0, len(ids), tuple(ids[: limits.NAMED_LEASES]))
+        return AccessResult(revision)
+
+    def _set_lease_quota(self, command: a.SetLeaseQuota) -> None:
+        if command.user not in self.access.users:
+            raise Refusal(Reason.USER_NOT_FOUND)
+        self.lease_quotas.pop(command.user, None)
+        if command.max_leases is not None:
+            self.lease_quotas[command.user] = command.max_leases
+
+    def _change_rights(self, command: a.RightsCommand) -> None:
+        caller = self.caller.caller if self.caller else a.ANONYMOUS
+        outlived = frozenset(it for it, at in self.token_deadlines.items() if at <= self.now_ms)
+        after = self.access.changed(command, Occasion(caller, self.unix_ms, self.version, outlived))
+        if any(proof.secret in self.logins for proof in after.proofs().values()):
+            raise Refusal(Reason.CREDENTIAL_EXISTS)
+        self.install(after)
+        if self.version >= LIFE_CYCLES_SINCE:
+            self.time_tokens()
+
+    def install(self, directory: Directory) -> None:
+        """Replace the directory, and forget whatever refers to removed users and credentials."""
+        self.access, proofs = directory, directory.proofs()
+        self.directories[directory.revision :] = [directory]
+        self.logins = {it: of for it, of in self.logins.items() if of.caller.credential in proofs}
+        self.token_deadlines = {it: at for it, at in self.token_deadlines.items() if it in proofs}
+        self.lease_quotas = {it: n for it, n in self.lease_quotas.items() if it in directory.users}
+
+    def separate_ids(self) -> None:
+        """Skip user and credential IDs if the cluster stems from a backup."""
+        if self.next_token > limits.REVISION_LEAP:
+            ranges = limits.RESTORED_ID_RANGES
+            skipped = limits.REVISION_LEAP + self.cluster_id % ranges * ranges
+            self.install(replace(self.access, next_id=self.access.next_id + skipped))
+
+    # -- Expired tokens
+
+    def time_tokens(self) -> None:
+        """Start to measure, in cluster time, the lifetime of each token that has no deadline."""
+        for token_id, token in self.access.proofs().items():
+            if token.expires_unix_ms:
+                lifetime_ms = max(0, token.expires_unix_ms - token.created_unix_ms)
+                self.token_deadlines.setdefault(token_id, self.now_ms + lifetime_ms)
+
+    def remove_expired_tokens(self) -> None:
+        """Remove the tokens that have been kept long enough, if the wall clock agrees."""
+        kept_since = self.now_ms - limits.EXPIRED_TOKEN_MS
+        due = sorted((at, it) for it, at in self.token_deadlines.items() if at <= kept_since)
+        removed = []
+        for _, token_id in due[: limits.REMOVED_TOKENS_PER_ENTRY]:
+            left_ms = self.access.proofs()[token_id].expires_unix_ms - self.unix_ms
+            if left_ms > 0:
+                self.token_deadlines[token_id] = self.now_ms + left_ms
+            else:
+                removed.append(token_id)
+        if removed:
+            self.install(replace(self.access.without(removed), revision=self.access.revision + 1))
+
+    # -- Logins
+
+    def add_login(self, command: a.AddLogin) -> AccessResult:
+        """Add a login for the caller's password."""
+        caller = self.caller.caller if self.caller else a.ANONYMOUS
+        proof = self.access.proofs().get(caller.credential)
+        if proof is None or not proof.is_password:
+            raise Refusal(Reason.UNAUTHENTICATED)
+        login = Login(caller, command.expires_unix_ms)
+        if self.access.identify(command.digest) or self.logins.get(command.digest, login) != login:
+            raise Refusal(Reason.CREDENTIAL_EXISTS)
+        if command.digest not in self.logins:
+            own = [digest for digest, each in self.logins.items() if each.caller == caller]
+            is_crowded = len(self.logins) >= limits.LOGINS
+            if len(own) >= (limits.RESERVED_LOGINS if is_crowded else limits.LOGINS_PER_USER):
+                del self.logins[own.pop(0)]
+            while own and 0 < self.logins[own[0]].expires_unix_ms <= self.unix_ms:
+                del self.logins[own.pop(0)]
+            self.logins[command.digest] = login
+        return AccessResult(self.access.revision)
+
+    def end_login(self, command: a.EndLogin) -> AccessResult:
+        """End one of the logins of the caller's user."""
+        login = self.logins.get(command.digest)
+        if login and self.caller and login.caller.user == self.caller.caller.user:
+            del self.logins[command.digest]
+            self.install(replace(self.access, revision=self.access.revision + 1))
+        return AccessResult(self.access.revision)

@@ -1,0 +1,42 @@
+"""The cluster times at which the lifetimes of tokens end.
+
+The wall clock decides whether a token is valid. Removing a token cannot be undone, so removal also
+waits for cluster time, which a leader with a wrong wall clock does not advance.
+"""
+
+from collections.abc import Iterator
+
+from sortedcontainers import SortedList
+
+from kvraft.core.keyspace import Table
+from kvraft.core.limits import EXPIRED_TOKEN_MS
+
+
+class TokenDeadlines:
+    __slots__ = ("_due", "next_removal_ms", "table")
+
+    def __init__(self) -> None:
+        self.table: Table[int, int] = Table()
+        """The deadline of each token that expires, by token ID."""
+        self.next_removal_ms: int | None = None
+        """The cluster time at which the first token has been kept long enough."""
+        self._due = SortedList()
+
+    def put(self, token_id: int, deadline_ms: int) -> None:
+        self.forget(token_id)
+        self.table.put(token_id, deadline_ms)
+        self._due.add((deadline_ms + EXPIRED_TOKEN_MS, token_id))
+        self.next_removal_ms = self._due[0][0]
+
+    def forget(self, token_id: int) -> None:
+        if self.table.get(token_id) is not None:
+            self._due.remove((self.table.remove(token_id) + EXPIRED_TOKEN_MS, token_id))
+            self.next_removal_ms = self._due[0][0] if self._due else None
+
+    def has_passed(self, token_id: int, now_ms: int) -> bool:
+        deadline_ms = self.table.get(token_id)
+        return deadline_ms is not None and deadline_ms <= now_ms
+
+    def due(self, now_ms: int) -> Iterator[int]:
+        """Iterate over the tokens that have been kept long enough, by deadline and ID."""
+        return (token_id for _, token_id in self._due.irange(None, (now_ms + 1,)))
