@@ -18,6 +18,11 @@ COPY_ADVICE: Final = (
     "to copy a cluster, save a backup (`kvraft snapshot save`) and start the new nodes on empty "
     "directories with --restore"
 )
+INCOMPLETE_BACKUP: Final = (
+    "the backup is incomplete, because its node had not caught up with the cluster: it may lack "
+    "acknowledged writes, users and the switch to access control; use it only if no other member "
+    "and no other backup has the data"
+)
 DNS_CACHE: Final = "DNS can return an outdated answer from its cache, in Kubernetes for 30 s"
 _REJOIN = "start it with --rejoin on an empty directory"
 _RESTORE = (
@@ -117,7 +122,7 @@ class Code(Enum):
     """A node with a member's name connects, but belongs to a different cluster."""
     BACKUP_MISMATCH = (
         "{node} was restored from backup {backup}, but this node from backup {peer_backup}",
-        "restore all nodes from the same backup",
+        "restore all nodes from the same backup, with the same release",
     )
     """Two nodes of a cluster that is being restored were started from different backups."""
     RESTORE_TOO_LATE = "{node} was restored from a backup, but this cluster is already running"
@@ -373,6 +378,34 @@ class Code(Enum):
         "--peer-tls-optional",
     )
     """Access control is on, but a node's peer port beyond loopback needs no node's certificate."""
+    ACCESS_REQUIRED = (
+        "{node} serves only probes and its recovery token, because it runs with "
+        "--require-access-control and access control is not on",
+        "with the token of --recovery-token-file, create an administrator and run `kvraft access "
+        "on`",
+    )
+    """A node requires access control, but the cluster is new, or was restored from an open one."""
+    ACCESS_UNCONFIRMED = (
+        "access control is on, but some members have not confirmed that they enforce it, and may "
+        "serve their data to anybody: {members}",
+        "reconnect, upgrade or remove these members",
+    )
+    """A member has not confirmed to the leader that it has applied `kvraft access on`."""
+    TOKENS_EXPIRING = (
+        "tokens expire soon ({count} in all), the first at {time}",
+        "replace or revoke them; `kvraft access status` lists them",
+    )
+    """Tokens that have no successor expire within 14 days, and have used half of their lifetime."""
+    ADMIN_EXPIRING = (
+        "the last credential of an administrator expires at {time}",
+        "give an administrator a credential that does not expire (`kvraft token create`)",
+    )
+    """No administrator has a permanent credential, and the last token expires within 14 days."""
+    ADMIN_EXPIRED = (
+        "the last credential of an administrator expired at {time}",
+        "restart a node with --recovery-token-file, and create a token with it",
+    )
+    """No administrator has a valid credential."""
     TLS_FILES_INVALID = (
         "{detail}; the node keeps using the previous files, but a restart would fail"
     )

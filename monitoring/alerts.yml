@@ -375,6 +375,45 @@ groups:
           description: "Replace the certificate files. The node reloads them without a restart."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing-certificates
 
+      - alert: KvraftAccessSwitchedOff
+        # The rule needs a quorum, because a node with a new disk reports the mode off until it has caught up.
+        expr: >-
+          max by (job) (kvraft_access_mode{mode="on"} and on (job, instance) kvraft_quorum_reachable == 1) == 0
+          and max by (job) (max_over_time(kvraft_access_mode{mode="on"}[1d])) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Access control of {{ $labels.job }} is no longer on."
+          description: >-
+            An administrator has switched it off, or an older backup was restored. Run `kvraft access on`, and set
+            `require_access_control` on every node. Otherwise the alert ends after a day.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+
+      - alert: KvraftManyRefusals
+        expr: sum by (job) (rate(kvraft_access_refusals_total{mode="on"}[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Access control of {{ $labels.job }} refuses {{ $value | humanize }} requests per second."
+          description: "Run `kvraft access refused` to see the users and addresses, and the rights that they lack."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+
+      - alert: KvraftTokenExpires
+        expr: max by (job) (kvraft_warnings_by_code{code="TOKENS_EXPIRING"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Tokens of {{ $labels.job }} expire soon."
+          description: "Run `kvraft access status` to list the tokens, and replace or revoke them."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+
+      - alert: KvraftAdminCredentialExpires
+        expr: max by (job) (kvraft_warnings_by_code{code=~"ADMIN_EXPIRING|ADMIN_EXPIRED"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The last administrator credential of {{ $labels.job }} expires soon, or has expired."
+          description: "Give an administrator a credential that does not expire, with `kvraft token create`."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+
   - name: kvraft-backups
     interval: 5m  # the rule scans 14 days of samples, because a restart resets a node's last backup time
     rules:

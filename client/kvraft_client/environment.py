@@ -234,7 +234,7 @@ class SnapshotFile:
         self._target = Path(os.path.realpath(path))
         name = f"{self._target.name}.{secrets.token_hex(4)}.partial"
         self._partial = self._target.with_name(name)
-        self._index = self._revision = self._total = self._written = 0
+        self._first, self._written = cluster_pb2.SnapshotResponse(), 0
         try:
             # Make the backup readable only by its owner, because it contains all keys and values.
             private = os.open(self._partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -249,21 +249,22 @@ class SnapshotFile:
         """Discard the partial download before a retry, which receives a different snapshot."""
         self._file.seek(0)
         self._file.truncate()
-        self._index = self._revision = self._total = self._written = 0
+        self._written = 0
 
     def write(self, part: cluster_pb2.SnapshotResponse) -> None:
         """Append one chunk. The first chunk carries the snapshot's metadata."""
         if self._written == 0:
-            self._index, self._revision, self._total = part.index, part.revision, part.total_bytes
+            self._first = part
         with self._naming_the_file():
             self._file.write(part.chunk)
         self._written += len(part.chunk)
 
     def commit(self) -> SnapshotInfo:
         """Verify the length, fsync the file, and rename it. Blocks on disk I/O."""
-        if self._written == 0 or (self._total and self._written != self._total):
+        first, written = self._first, self._written
+        if written == 0 or (first.total_bytes and written != first.total_bytes):
             raise Unavailable(
-                f"the backup is incomplete: only {self._written} of {self._total} bytes were "
+                f"the backup is incomplete: only {written} of {first.total_bytes} bytes were "
                 "received"
             )
         with self._naming_the_file():
@@ -272,7 +273,9 @@ class SnapshotFile:
             self._file.close()
         self._partial.replace(self._target)
         _platforms.sync_directory(self._target.parent)
-        return SnapshotInfo(str(self.path), self._index, self._revision, self._written)
+        return SnapshotInfo(
+            str(self.path), first.index, first.revision, written, first.is_incomplete
+        )
 
     @contextmanager
     def _naming_the_file(self) -> Iterator[None]:
@@ -310,7 +313,7 @@ class SnapshotStream:
     def write(self, part: cluster_pb2.SnapshotResponse) -> None:
         """Write one chunk. The first chunk carries the snapshot's metadata."""
         if not self._info.size_bytes:
-            self._info = SnapshotInfo("-", part.index, part.revision, 0)
+            self._info = SnapshotInfo("-", part.index, part.revision, 0, part.is_incomplete)
             self._total = part.total_bytes
         self._stream.write(part.chunk)
         size_bytes = self._info.size_bytes + len(part.chunk)

@@ -1,31 +1,46 @@
-"""The events of the audit log: access changes, refusals, logins and backups.
+"""The events of the audit log: administration, refusals, logins and backups.
 
 The node that has received a request records it, and `apply` records nothing. Each event therefore
 appears on one node, and a node that replays its log repeats no line.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import StrEnum
-from typing import Any, Final, Protocol, get_args
+from typing import Final, Protocol, get_args
 
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.refusals import Refusal
 from kvraft.core.access_commands import (
     AccessCommand,
+    AddEtcdUser,
     AddToken,
     AddUser,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
     Grant,
+    GrantEtcdRole,
+    RevokeEtcdRole,
     RevokeToken,
     SetAccess,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
 )
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.commands import (
+    GuardPrefix,
+    LeaseRevoke,
+    Outcome,
+    Reason,
+    Release,
+    SetInvariant,
+    SetLimits,
+)
+from kvraft.core.etcd_commands import Compact
 from kvraft.core.limits import GRANTS_PER_ROLE
 from kvraft.core.results import AccessResult, Refused, Replayed
 from kvraft.core.rights import UNRANGED, Rights, described
@@ -34,15 +49,22 @@ from kvraft.replica.outcomes import Answer, Denied, Done
 Fields = Mapping[str, str | int | Sequence[str]]
 Value = str | bytes | int | Sequence[str] | None
 OK: Final = "OK"
-AUDITED: Final = frozenset(get_args(AccessCommand))
+Revocation = LeaseRevoke | Release
+"""The commands that are recorded only if they end another user's lease or lock."""
+Audited = AccessCommand | SetLimits | SetInvariant | GuardPrefix | Compact | Revocation
+AUDITED: Final = frozenset(get_args(Audited))
 """The types of the commands that are recorded as changes."""
+GetRights = Callable[[], Rights | None]
+"""Returns the caller's present rights. A lagging node learns them only later, and a change can end
+them.
+"""
 TEXT_CHARACTERS: Final = 256
 """A longer name, key or reason is cut short, and ends with three dots."""
 
 
 class Event(StrEnum):
     CHANGE = "change"
-    """A request to change users, roles, credentials, quotas or the access mode."""
+    """A request that administers the cluster, or that ends another user's lease or lock."""
     REFUSAL = "refusal"
     """A request without a valid credential or without a right that it needs."""
     LOGIN = "login"
@@ -65,6 +87,10 @@ class Audit:
 
     def __init__(self, sink: AuditSink | None = None) -> None:
         self._sink = sink
+
+    @property
+    def is_enabled(self) -> bool:
+        return self._sink is not None
 
     @property
     def dropped(self) -> int:
@@ -103,41 +129,67 @@ class Audit:
             dry_run=refusal.is_dry_run or None,
         )
 
-    def recording(
-        self, context: RequestContext, rights: Callable[[], Rights | None], command: Any, done: Done
-    ) -> Done:
-        """Return a callback that records the outcome of an `AccessCommand`, and calls `done`.
-
-        `rights` returns the caller's present rights. A lagging node learns them only later, and the
-        command itself can end them.
-        """
+    def _recorder(
+        self, context: RequestContext, rights: GetRights, change: str
+    ) -> Callable[[str, Mapping[str, Value]], None]:
+        """Return a function that records a change, given its outcome and its details."""
         before = rights()
 
-        def record(outcome: str, **more: Value) -> None:
+        def record(outcome: str, details: Mapping[str, Value]) -> None:
+            if outcome in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
+                return  # it is recorded as a refusal
             caller = before or rights()
             given: dict[str, Value] = {
                 "user": "" if caller is None else caller.user,
                 "address": context.caller,
                 "method": context.method,
-                "change": type(command).__name__,
+                "change": change,
             }
             # Anybody can send a change that fails, and must not fill a disk that way.
             is_frequent = outcome != OK and not (caller is not None and caller.is_admin)
-            fields = given | _details(command) | more
-            self._put(Event.CHANGE, outcome, fields, is_frequent=is_frequent)
+            self._put(Event.CHANGE, outcome, given | dict(details), is_frequent=is_frequent)
+
+        return record
+
+    @contextmanager
+    def changing(
+        self, context: RequestContext, rights: GetRights, change: str, **details: Value
+    ) -> Iterator[dict[str, Value]]:
+        """Record the outcome of a block that changes the cluster. The block can add details."""
+        record, outcome = self._recorder(context, rights, change), Outcome.UNKNOWN.value
+        try:
+            yield details
+            outcome = OK
+        except CallError as error:
+            if error.outcome is not Outcome.UNKNOWN:
+                outcome = error.reason.value
+            raise
+        finally:  # a change can take effect although its client has gone away
+            record(outcome, details)
+
+    def recording(
+        self,
+        context: RequestContext,
+        rights: GetRights,
+        command: Audited,
+        done: Done,
+        **more: Value,
+    ) -> Done:
+        """Return a callback that records the outcome of a command, and calls `done`."""
+        record = self._recorder(context, rights, type(command).__name__)
+        details = _details(command) | more
 
         def on_outcome(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Answer):
                 stored = outcome.result if isinstance(outcome.result, Replayed) else None
                 result = outcome.result if stored is None else stored.result
-                fields: dict[str, Value] = {"replayed": None if stored is None else True}
+                details["replayed"] = None if stored is None else True
                 if isinstance(result, AccessResult) and result.token_id:
-                    fields["token_id"] = result.token_id
-                record(result.reason.value if isinstance(result, Refused) else OK, **fields)
-            elif outcome.outcome is Outcome.UNKNOWN:
-                record(Outcome.UNKNOWN.value)
-            elif outcome.reason not in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
-                record(outcome.reason.value)  # the other two are recorded as refusals
+                    details["token_id"] = result.token_id
+                record(result.reason.value if isinstance(result, Refused) else OK, details)
+            else:
+                is_unknown = outcome.outcome is Outcome.UNKNOWN
+                record(Outcome.UNKNOWN.value if is_unknown else outcome.reason.value, details)
             done(outcome)
 
         return on_outcome
@@ -148,7 +200,7 @@ def outcome_of(error: BaseException) -> str:
     return error.reason.value if isinstance(error, CallError) else "CANCELLED"
 
 
-def _details(command: AccessCommand) -> dict[str, Value]:  # noqa: PLR0911 - one for each command
+def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0912 - one for each command
     """Return what a command changes, without any digest or salt."""
     match command:
         case AddUser(name, roles, certificates, password):
@@ -179,6 +231,35 @@ def _details(command: AccessCommand) -> dict[str, Value]:  # noqa: PLR0911 - one
             return {"mode": mode.name.lower().replace("_", "-")}
         case SetQuota(prefix, max_keys, max_bytes):
             return {"key": prefix, "max_keys": max_keys, "max_bytes": max_bytes}
+        case AddEtcdUser(name, password):
+            return {"name": name, "common_name": name, "password": "set" if password else None}
+        case GrantEtcdRole(user, role):
+            return {"name": user, "add_roles": (role,)}
+        case RevokeEtcdRole(user, role):
+            return {"name": user, "remove_roles": (role,)}
+        case CreateToken(user, _, label, ttl_ms):
+            return {"name": user, "label": label or None, "ttl_ms": ttl_ms or None}
+        case SetLeaseQuota(user, max_leases):
+            return {"name": user, "max_leases": max_leases}
+        case SetLimits(limits):
+            return {"limits": [f"{each.name}={each.value}" for each in limits]}
+        case SetInvariant(key, is_prefix, minimum, maximum, immutable):
+            rule = {"min": minimum, "max": maximum, "immutable": immutable or None}
+            return {"key": key, "prefix": is_prefix, **rule, "removed": command.is_removal or None}
+        case GuardPrefix(prefix, lock, per_key):
+            removed_guard = command.is_removal or None
+            return {
+                "key": prefix,
+                "lock": lock,
+                "per_key": per_key or None,
+                "removed": removed_guard,
+            }
+        case Compact(revision):
+            return {"revision": revision}
+        case LeaseRevoke(lease_id):
+            return {"lease_id": lease_id}
+        case Release(fence=fence):
+            return {} if fence is None else {"lock": fence.lock, "fencing_token": fence.token}
 
 
 def _in_words(grants: Sequence[Grant]) -> list[str]:

@@ -11,7 +11,6 @@ from kvraft.api.calls import Calls, Send, future_of, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.health import READ_S
-from kvraft.api.needs import ADMIN
 from kvraft.api.requests import ReadOptions, is_serializable
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import BackupReader, Node
@@ -55,14 +54,22 @@ class Backups:
         options = ReadOptions(is_serializable(request.consistency))
         cut_off_ms = await self._cut_off_ms() if options.serializable else None
         # A lagging follower must catch up before it takes the snapshot.
-        await calls.gateway.view(context, lambda _: None, options)
+        is_rescue = options.serializable and context.credential.is_recovery
+        is_incomplete = is_rescue and not node.serving.has_caught_up
+        if not is_incomplete:
+            await calls.gateway.view(context, lambda _: None, options)
+        elif not node.machine.cluster_id:
+            text = f"{node.name} has no data to back up, because it has not joined a cluster yet"
+            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
         left = context.remaining(node.now())
         allowed = calls.limits.backup_ms / 1000 if left is None else left
         await granted(partial(node.take_snapshot, node.now() + allowed))
-        backup = _Backup(node.open_backup(), calls.limits.backup_chunk_bytes, cut_off_ms)
+        reader = node.open_backup(is_incomplete=is_incomplete)
+        backup = _Backup(reader, calls.limits.backup_chunk_bytes)
+        first = cluster_pb2.SnapshotResponse(cut_off_ms=cut_off_ms, is_incomplete=is_incomplete)
         try:
-            async for response in backup.parts():
-                calls.gateway.gatekeeper.check(context, ADMIN)  # a revocation ends the backup
+            async for response in backup.parts(first):
+                calls.gateway.gatekeeper.check(context, context.need)  # a revocation ends it
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
             if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it
@@ -85,21 +92,18 @@ class Backups:
 class _Backup:
     """Reads a snapshot file in chunks on a worker thread, and closes it after the last read."""
 
-    def __init__(self, reader: BackupReader, part_bytes: int, cut_off_ms: int | None) -> None:
+    def __init__(self, reader: BackupReader, part_bytes: int) -> None:
         self._reader = reader
-        self._cut_off_ms = cut_off_ms
         self._part_bytes = part_bytes
         self._reading: asyncio.Future[bytes] | None = None
 
-    async def parts(self) -> AsyncIterator[cluster_pb2.SnapshotResponse]:
-        """Yield the snapshot file in chunks. The first chunk comes with the file's metadata."""
+    async def parts(
+        self, response: cluster_pb2.SnapshotResponse
+    ) -> AsyncIterator[cluster_pb2.SnapshotResponse]:
+        """Yield the snapshot file in chunks. The first is `response`, with the file's metadata."""
         reader, offset = self._reader, 0
-        response = cluster_pb2.SnapshotResponse(
-            index=reader.index,
-            revision=reader.revision,
-            total_bytes=reader.total_bytes,
-            cut_off_ms=self._cut_off_ms,
-        )
+        response.index, response.revision = reader.index, reader.revision
+        response.total_bytes = reader.total_bytes
         while offset < reader.total_bytes:
             response.chunk = await self._read(offset)
             if not response.chunk:

@@ -181,7 +181,7 @@ class HostStatus:
 class ClusterService:
     def __init__(self, calls: Calls, node: Node, host_status: HostStatus) -> None:
         self.calls, self._gateway = calls, calls.gateway
-        self._host_status = host_status
+        self._host_status, self._audited = host_status, calls.gateway.gatekeeper.audited
         self._node = node
         self.member_watches = MemberWatches(node, calls.limits, calls.gateway)
         self.WatchMembers = self.member_watches.serve
@@ -314,32 +314,33 @@ class ClusterService:
         if to is not None and to not in members:
             text = f"to: expected a member ({', '.join(sorted(members))}), got {shown(to.encode())}"
             raise CallError(Reason.MEMBER_UNKNOWN, Outcome.NOT_APPLIED, text)
-        await granted(partial(node.transfer_leadership, to, context.deadline(self.calls.limits)))
+        deadline = context.deadline(self.calls.limits)
+        with self._audited(context, "TransferLeadership", to=to) as details:
+            await granted(partial(node.transfer_leadership, to, deadline))
+            details["to"] = node.leader
         return self._with_header(cluster_pb2.TransferLeadershipResponse(leader=node.leader))
 
     async def Begin(
         self, request: cluster_pb2.BeginRequest, context: RequestContext
     ) -> cluster_pb2.BeginResponse:
         """Bootstrap the cluster without waiting for the missing members."""
-        del context
-        refusal = self._node.begin(request.without)
-        if refusal is not None:
-            raise CallError(
-                Reason.INVALID, Outcome.NOT_APPLIED, f"cannot bootstrap the cluster: {refusal}"
-            )
+        with self._audited(context, "Bootstrap", without=list(request.without) or None):
+            if (refusal := self._node.begin(request.without)) is not None:
+                text = f"cannot bootstrap the cluster: {refusal}"
+                raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
         return self._with_header(cluster_pb2.BeginResponse())
 
     async def ConfirmMove(
         self, request: cluster_pb2.ConfirmMoveRequest, context: RequestContext
     ) -> cluster_pb2.ConfirmMoveResponse:
         """Let this node vote although it runs on a copy of its data directory."""
-        del context
         node, name = self._node, shown(request.name.encode())
         is_meant = request.name == node.name
-        refusal = node.confirm_move() if is_meant else f"this node is {node.name}"
-        if refusal is not None:
-            text = f"cannot confirm the move of {name}: {refusal}"
-            raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
+        with self._audited(context, "ConfirmMove", name=request.name):
+            refusal = node.confirm_move() if is_meant else f"this node is {node.name}"
+            if refusal is not None:
+                text = f"cannot confirm the move of {name}: {refusal}"
+                raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
         return self._with_header(cluster_pb2.ConfirmMoveResponse())
 
     async def Limits(
@@ -379,7 +380,8 @@ class ClusterService:
     ) -> cluster_pb2.HoldUpgradeResponse:
         """Put the cluster's upgrade to a newer version on hold, or resume the upgrade."""
         deadline = context.deadline(self.calls.limits)
-        await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
+        with self._audited(context, "HoldUpgrade", hold=request.hold):
+            await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
         return self._with_header(cluster_pb2.HoldUpgradeResponse())
 
     async def StateHash(
@@ -468,6 +470,7 @@ class ClusterService:
     ) -> cluster_pb2.ContentionResponse:
         """Return the most contended keys and locks. Works without a quorum."""
         node, limits, visible = self._node, self.calls.limits, Visibility()
+        await self._gateway.until_serving(context)
         if self._gateway.gatekeeper.mode is Mode.ON:
             self._gateway.gatekeeper.check(context, visible)
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)

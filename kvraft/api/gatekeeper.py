@@ -6,14 +6,15 @@ therefore catches up with a read barrier, and checks again.
 
 import asyncio
 import logging
+from contextlib import AbstractContextManager
 from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from kvraft.api.audit import Audit
+from kvraft.api.audit import Audit, Value
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
-from kvraft.api.needs import ANY_USER, PUBLIC
+from kvraft.api.needs import ANY_USER, PUBLIC, START
 from kvraft.api.refusals import Refusal, Refusals
 from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
 from kvraft.core.commands import As, Command, Outcome, Reason
@@ -24,6 +25,7 @@ from kvraft.replica.credentials import Credential, Need, Permit
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
 from kvraft.replica.retries import Cancellable
+from kvraft.replica.serving import LOCKED
 
 logger = logging.getLogger("kvraft")
 
@@ -61,7 +63,8 @@ class Gatekeeper:
 
     @property
     def mode(self) -> Mode:
-        return self.node.machine.access.mode
+        """The mode that this node enforces. Never judge a request by the state's own mode."""
+        return self.node.serving.mode
 
     def caller(self, context: RequestContext) -> Caller | None:
         """Return the request's user in this node's present state; None unless it is valid."""
@@ -112,16 +115,19 @@ class Gatekeeper:
         """Raise CallError unless the caller may make a call that needs no quorum by itself.
 
         A grant is checked against the current rights if a quorum confirms them promptly, and
-        against this node's state otherwise.
+        against this node's state otherwise, provided that the node has ever caught up.
         """
         node = self.node
-        if not node.machine.access.revision:
-            return
-        is_refused = self.would_refuse(context, need)
-        if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
-            failure = await self.catch_up()
-            if failure is not None and is_refused and context.credential.proofs:
-                raise denied_error(unverified(failure))
+        is_exempt = need in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
+        if not (is_exempt or node.serving.has_caught_up):
+            if (failure := await self.catch_up()) is not None:
+                raise denied_error(not_caught_up(node.name, failure))
+        elif node.machine.access.revision or self.mode is Mode.ON:
+            is_refused = self.would_refuse(context, need)
+            if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
+                failure = await self.catch_up()
+                if failure is not None and is_refused and context.credential.proofs:
+                    raise denied_error(unverified(failure))
         self.check(context, need)
 
     async def catch_up(self) -> Denied | None:
@@ -129,6 +135,12 @@ class Gatekeeper:
         caught_up: asyncio.Future[Denied | None] = asyncio.get_running_loop().create_future()
         self.node.read_barrier(self.node.now() + CATCH_UP_S, caught_up.set_result)
         return await asyncio.shield(caught_up)
+
+    def audited(
+        self, context: RequestContext, change: str, **details: Value
+    ) -> AbstractContextManager[dict[str, Value]]:
+        """Record a block in the audit log, for a change that is not one command."""
+        return self.audit.changing(context, partial(self.rights, context), change, **details)
 
     def permit(self, context: RequestContext) -> Permit:
         """Return what the replica needs to check an open stream again."""
@@ -166,6 +178,8 @@ class Gatekeeper:
         return self.recovery._replace(is_recovery=True)
 
     def _denial(self, context: RequestContext, need: Need) -> Denial | None:
+        if self.node.serving.is_locked and not context.credential.is_recovery:
+            return LOCKED
         if need is PUBLIC:
             return None
         return context.credential.denial(self.node.machine, need, self.node.unix_ms)
@@ -179,8 +193,18 @@ def denied_for(context: RequestContext, refused: Refused) -> Denied:
 
 def unverified(failure: Denied) -> Denied:
     """Return the error for a request that only a lagging node's state would refuse."""
+    return _after("cannot check the credential against the current rights", failure)
+
+
+def not_caught_up(node: str, failure: Denied) -> Denied:
+    """Return the error for a request that waited in vain for the node's first read barrier."""
+    return _after(f"{node} serves no data until it has caught up with its cluster", failure)
+
+
+def _after(what: str, failure: Denied) -> Denied:
+    """Return the error of a failed read barrier, in a form that makes clients try another node."""
     reason = Reason.NO_QUORUM if failure.reason is Reason.DEADLINE else failure.reason
-    text = f"cannot check the credential against the current rights: {failure.message}"
+    text = f"{what}: {failure.message}"
     return Denied(reason, Outcome.NOT_APPLIED, text, failure.leader, failure.retry_after_ms)
 
 
@@ -228,16 +252,19 @@ class Submission:
         access = machine.access
         caller = credential.caller(access)
         rights = None if caller is None else access.rights(caller)
-        if rights is not None and not (
-            rights.expires_unix_ms and rights.expires_unix_ms <= node.unix_ms()
+        is_locked = node.serving.is_locked
+        if (
+            rights is not None
+            and not (rights.expires_unix_ms and rights.expires_unix_ms <= node.unix_ms())
+            and (credential.is_recovery or not is_locked)
         ):
             if machine.version >= ACCESS_SINCE:  # the recovery token is valid in every version
                 command = As(caller, command)  # type: ignore[arg-type]  # handlers never wrap
-        elif access.mode is Mode.ON or (access.mode is Mode.DRY_RUN and credential.proofs):
+        elif (mode := node.serving.mode) is Mode.ON or (mode is Mode.DRY_RUN and credential.proofs):
             if not self._is_current:
                 self._catch_up()
                 return
-            if access.mode is Mode.ON:
+            if mode is Mode.ON:
                 self._refuse(failure)
                 return
         self._pending = self._attempts.submit(command, self._deadline, self._on_outcome)
@@ -257,7 +284,9 @@ class Submission:
         if failure is not None and context.credential.proofs:
             self._done(unverified(failure))
             return
-        denial = context.credential.rejection(keeper.node.machine.access)
+        node = keeper.node
+        is_locked = node.serving.is_locked
+        denial = LOCKED if is_locked else context.credential.rejection(node.machine.access)
         keeper.report(context, denial)
         self._done(denied_for(context, denial.refused))
 

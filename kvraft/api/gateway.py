@@ -12,17 +12,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar, cast
 
-from kvraft.api.audit import AUDITED
+from kvraft.api.audit import AUDITED, Audited, Revocation
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error
-from kvraft.api.gatekeeper import Attempts, Gatekeeper, Submission
+from kvraft.api.gatekeeper import Attempts, Gatekeeper, Submission, not_caught_up
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.needs import PUBLIC
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.core.access import Owner
 from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Acquire, Command, Outcome, Reason, Request
+from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason, Release, Request
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
@@ -38,6 +39,7 @@ T = TypeVar("T")
 FRESH_STATE_WAIT_S = 0.25
 """Time for which a node waits to apply the latest writes before it reports its own state."""
 _OFF: Final = Mode.OFF
+_LOCAL: Final = ReadOptions(serializable=True)
 
 
 class GetState(Protocol):
@@ -57,6 +59,7 @@ class Gateway:
         """All gateways of a node share one `gatekeeper`."""
         self._node = node
         self._attempts: Attempts = node
+        self._serving = node.serving
         self.gatekeeper = gatekeeper or Gatekeeper(node)
         self._limits = limits
         self.now = node.now
@@ -92,14 +95,37 @@ class Gateway:
         """
         deadline = context.deadline(self._limits)
         bare = command.mutation if command.__class__ is Request else command
-        if bare.__class__ in AUDITED:  # no handle: a client must not escape the log by leaving
-            keeper = self.gatekeeper
-            done = keeper.audit.recording(context, partial(keeper.rights, context), bare, done)
-            Submission(keeper, self._attempts, context, command, deadline, done)
+        if bare.__class__ in AUDITED and self.gatekeeper.audit.is_enabled:
+            self._submit_audited(context, command, cast("Audited", bare), deadline, done)
             return None
-        if context.credential.proofs or self._node.machine.access.revision:
+        if context.credential.proofs or self._may_refuse():
             return Submission(self.gatekeeper, self._attempts, context, command, deadline, done)
         return self._attempts.submit(command, deadline, done)
+
+    def _submit_audited(
+        self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
+    ) -> None:
+        """Submit a command without a handle, so that a client cannot escape the log by leaving."""
+        keeper, node = self.gatekeeper, self._node
+        rights = partial(keeper.rights, context)
+
+        def submit(failure: Denied | None = None) -> None:
+            finish = done
+            if not isinstance(bare, Revocation):
+                finish = keeper.audit.recording(context, rights, bare, done)
+            else:
+                owner, caller = _owner_of(node.machine, bare), rights()
+                if failure or (owner and not (caller and caller.user_id == owner.user_id)):
+                    name = owner and owner.name
+                    finish = keeper.audit.recording(context, rights, bare, done, owner=name)
+            Submission(keeper, self._attempts, context, command, deadline, finish)
+
+        if _is_target_unknown(node.machine, bare) and (
+            context.credential.proofs or self._may_refuse()
+        ):
+            self._attempts.read_barrier(deadline, submit)  # this node may not know the owner yet
+        else:
+            submit()
 
     def read(
         self,
@@ -112,18 +138,20 @@ class Gateway:
         """Call `done` as soon as the local state is fresh enough for the requested consistency.
 
         `reads` is the number of client reads that share the callback. Serializable reads and reads
-        at a past revision need no quorum. `need` defaults to the need in the context.
+        at a past revision need no quorum once the node may serve its local state. `need` defaults
+        to the need in the context.
         """
         deadline, need = context.deadline(self._limits), need or context.need
         if options is not LINEARIZABLE and self._is_local(context, need, options):
-            self._require_member()
             done(partial(self._state, context, need, options, None))
             return
         asked_at = self.now()
 
         def confirmed(denied: Denied | None) -> None:
-            if denied is None and asked_at > self._confirmed_at:
-                self._confirmed_at = asked_at
+            if denied is None:
+                self._confirmed_at = max(self._confirmed_at, asked_at)
+            elif options is not LINEARIZABLE and not self._serves_locally():
+                denied = not_caught_up(self._node.name, denied)
             done(partial(self._state, context, need, options, denied))
 
         self._attempts.read_barrier(deadline, confirmed, reads)
@@ -149,6 +177,11 @@ class Gateway:
 
         self.read(context, options, ready, 1, need)
         return await future
+
+    async def until_serving(self, context: RequestContext) -> None:
+        """Wait until the node may serve its local state; raise CallError if that takes too long."""
+        if not self._serves_locally():
+            await self.view(context, lambda _: None, _LOCAL, need=PUBLIC)
 
     async def catch_up(self, context: RequestContext) -> None:
         """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
@@ -186,7 +219,7 @@ class Gateway:
             opened.append(outcome)
 
         if start is not None:
-            self._require_member()
+            await self.until_serving(context)
             await self.gatekeeper.require(context, need)
             self.gatekeeper.check_local(context, need)
             open_watch()
@@ -207,7 +240,7 @@ class Gateway:
         """
         node, deadline = self._node, context.deadline(self._limits)
         submit = None
-        if context.credential.proofs or node.machine.access.revision:
+        if context.credential.proofs or self._may_refuse():
             submit = partial(Submission, self.gatekeeper, node, context)
         permit = self.gatekeeper.permit(context)
         waiter = node.locks.acquire(command, deadline, notify, permit, submit)
@@ -280,7 +313,15 @@ class Gateway:
         leader = self._node.leader if end.reason is Reason.SHUTTING_DOWN else None
         return CallError(end.reason, Outcome.NOT_APPLIED, end.message, leader=leader, more=more)
 
+    def _may_refuse(self) -> bool:
+        """Return whether access control concerns even a command without a credential."""
+        return bool(self._node.machine.access.revision) or self._serving.requires_access
+
     # -- Reads
+
+    def _serves_locally(self) -> bool:
+        """Return whether this API may serve local state, by the rule in `replica/serving.py`."""
+        return self._serving.has_caught_up
 
     def _age_ms(self) -> float:
         """Return an upper bound on the staleness of this node's state; infinite if unknown."""
@@ -288,14 +329,15 @@ class Gateway:
 
     def _is_local(self, context: RequestContext, need: Need, options: ReadOptions) -> bool:
         """Return whether the local state can serve a read without a read barrier."""
-        machine = self._node.machine
+        if not self._serves_locally():
+            return False
+        machine, mode = self._node.machine, self._serving.mode
         if machine.revision < max(options.min_revision, options.revision or 0):
             return False  # this node may be lagging, so check with a read barrier
-        if machine.access.mode is not _OFF and self.gatekeeper.would_refuse(context, need):
+        if mode is not _OFF and self.gatekeeper.would_refuse(context, need):
             return False  # the same applies to rights
         if options.revision is not None:  # the data cannot be stale, but the rights can
-            is_open = machine.access.mode is not Mode.ON
-            return is_open or options.serializable or not self._node.quorum_reachable()
+            return mode is not Mode.ON or options.serializable or not self._node.quorum_reachable()
         is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
         return options.serializable and is_fresh
 
@@ -310,7 +352,7 @@ class Gateway:
         if denied is not None:
             raise denied_error(denied)
         machine = self._node.machine
-        if machine.access.mode is not _OFF:
+        if self._serving.mode is not _OFF:
             keeper = self.gatekeeper
             check = keeper.check if options is LINEARIZABLE else keeper.check_local
             check(context, own_need or need)
@@ -337,8 +379,18 @@ class Gateway:
             )
         return machine
 
-    def _require_member(self) -> None:
-        """Reject reads until the node has joined a cluster, because its state is still empty."""
-        if not self._node.machine.cluster_id:
-            text = f"{self._node.name} has not joined its cluster yet"
-            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
+
+def _owner_of(machine: StateMachine, command: Revocation) -> Owner | None:
+    if isinstance(command, LeaseRevoke):
+        return machine.lease_user(command.lease_id)
+    return machine.lock_user(command)
+
+
+def _is_target_unknown(machine: StateMachine, command: Audited) -> bool:
+    """Return whether a state lacks the lease or the fencing token that a command revokes."""
+    match command:
+        case LeaseRevoke(lease_id):
+            return not machine.has_lease(lease_id)
+        case Release(fence=fence) if fence is not None:
+            return not machine.holds(fence.lock, fence.token)
+    return False

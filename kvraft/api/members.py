@@ -77,15 +77,28 @@ async def reconfigure(
     calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
     """Propose the membership that `change` derives from the current one, or raise CallError."""
-    retry = Retry(calls, context, TRANSIENT, RETRY_FOR_S)
-    while True:
-        before = await calls.gateway.view(context, lambda machine: admitted(machine.configuration))
-        wanted = change(before)
-        if isinstance(wanted, Refused):
-            raise refused_error(wanted)
-        if wanted == before:
-            return
-        answer = await calls.submit(context, wanted)
-        if not await retry.wait_after(answer):
-            calls.result_of(kv_pb2.ResponseHeader(), answer, MemberResult)
-            return
+    retry, gateway = Retry(calls, context, TRANSIENT, RETRY_FOR_S), calls.gateway
+    with gateway.gatekeeper.audited(context, "ChangeMembers") as details:
+        while True:
+            before = await gateway.view(context, lambda machine: admitted(machine.configuration))
+            wanted = change(before)
+            if isinstance(wanted, Refused):
+                raise refused_error(wanted)
+            if wanted == before:
+                return
+            details.update(_difference(before, wanted))
+            answer = await calls.submit(context, wanted)
+            if not await retry.wait_after(answer):
+                calls.result_of(kv_pb2.ResponseHeader(), answer, MemberResult)
+                return
+
+
+def _difference(before: Configure, after: Configure) -> dict[str, list[str] | None]:
+    """Describe a membership change for the audit log."""
+    old, new = ({f"{it.name}={it.address}" for it in each.peers} for each in (before, after))
+    replaced = sorted(each.old for each in set(after.replacements) - set(before.replacements))
+    return {
+        "add_members": sorted(new - old) or None,
+        "remove_members": sorted(old - new) or None,
+        "replace_members": replaced or None,
+    }

@@ -11,7 +11,7 @@ from typing import Final
 from kvraft.core.access_commands import Grant, Mode, Verb
 from kvraft.core.machine import StateMachine
 from kvraft.core.rights import Rights
-from kvraft.replica.credentials import Check, Need
+from kvraft.replica.credentials import Check, Need, all_of
 
 
 def _any_user(_machine: StateMachine, _rights: Rights) -> None:
@@ -24,6 +24,10 @@ def _public(_machine: StateMachine, _rights: Rights) -> None:
 
 ADMIN: Final = Grant(Verb.ADMIN)
 OPERATE: Final = Grant(Verb.OPERATE)
+START: Final = all_of([OPERATE])
+"""The need of the calls that let a node without a quorum start voting. Unlike OPERATE, it is judged
+by the local state even on a node that has never caught up.
+"""
 ANY_USER: Final[Check] = _any_user
 """The request needs a valid credential, but no grant."""
 PUBLIC: Final[Check] = _public
@@ -89,7 +93,8 @@ _ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
     "kvraft.v1.BacklogService": {"ListRuns ListDeadLetters": PER_REQUEST},
     "kvraft.v1.ClusterService": {
         "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ANY_USER,
-        "AddMembers RemoveMember ReplaceMember Begin ConfirmMove": OPERATE,
+        "AddMembers RemoveMember ReplaceMember": OPERATE,
+        "Begin ConfirmMove": START,
         "TransferLeadership HoldUpgrade StateHash": OPERATE,
         "SetLimits SetInvariant GuardPrefix": PER_REQUEST,
     },

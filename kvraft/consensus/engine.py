@@ -16,6 +16,7 @@ from kvraft.consensus.interface import (
     ProposeDone,
     Role,
     Runtime,
+    ServingFloor,
     SnapshotSink,
     TransferDone,
 )
@@ -56,6 +57,7 @@ APPLY_BACKLOG: Final = 16
 """While more commits are about to follow and no client waits for them, a follower lets up to this
 many committed entries wait for its next timer tick. Applying them together takes less CPU time.
 """
+_NO_FLOOR: Final = ServingFloor()
 
 
 class RaftEngine:
@@ -122,7 +124,8 @@ class RaftEngine:
         """
         shared, current = self._shared, self._shared.disk.current
         index, term = (current.index, current.term) if current is not None else (FIRST_INDEX, 0)
-        committed = self._membership.committed_history.recorded
+        is_first = self._membership.local.identity.floor is None
+        committed = max(self._membership.committed_history.recorded, self._floor_in_log())
         if not shared.syncobj.load(index, term, committed):
             shared.fatal(f"PySyncObj failed to load the snapshot at log index {index}")
         if current is not None:
@@ -132,10 +135,21 @@ class RaftEngine:
             shared.application.adopt(loading, index)
         while shared.syncobj.behind:
             shared.syncobj.tick()
+        if is_first:  # an active voter of an older release counts as caught up
+            local, voters = self._membership.local, shared.configuration.voters
+            is_active = local.identity.cluster_id and not local.identity.rejoining
+            is_caught_up = bool(is_active) and shared.name in voters
+            local.save_floor(self.serving_floor._replace(is_caught_up=is_caught_up))
         self._membership.detect_move()
         self._could_vote = self._membership.permissions.may_vote
         self._peer_set.start()
         shared.disk.kick()
+
+    def _floor_in_log(self) -> int:
+        """Return the index of the serving floor, or 0 if a crash has lost its entry or its term."""
+        floor, shared = self.serving_floor, self._shared
+        has_entry = shared.journal.term_at(floor.log_index) == floor.term
+        return floor.log_index if has_entry and floor.known_in <= shared.term else 0
 
     @entry_point
     def stop(self) -> None:
@@ -159,6 +173,16 @@ class RaftEngine:
             done(Failure.NO_QUORUM)
             return
         self._reads.ask(done)
+
+    @property
+    def serving_floor(self) -> ServingFloor:
+        return self._membership.local.identity.floor or _NO_FLOOR
+
+    @entry_point
+    def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
+        term = self._shared.journal.term_at(index) or 0  # a durable snapshot covers a trimmed entry
+        floor = ServingFloor(is_caught_up, is_closed, index, term, self._shared.term)
+        self._membership.local.save_floor(floor)
 
     @entry_point
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:

@@ -10,6 +10,7 @@ from enum import Enum, StrEnum
 from typing import Final, NamedTuple, NoReturn, Protocol
 
 from kvraft.problems import Problem
+from kvraft.storage.serving_floor import ServingFloor as ServingFloor  # noqa: PLC0414 - for the replica
 
 ANY_MEMBER: Final = "the node of --join"
 """Placeholder name for the node at the `--join` address, until its real name is known."""
@@ -406,6 +407,13 @@ class Consensus(LinkListener, Protocol):
 
         `done` is called once, within an election timeout.
         """
+
+    @property
+    def serving_floor(self) -> ServingFloor:
+        """The stored serving floor. A restart applies the log up to it, if the entry is there."""
+
+    def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
+        """Make an applied entry the serving floor. The call blocks until the floor is durable."""
 
     def status(self) -> ConsensusStatus:
         """Return the current consensus status; the call is cheap."""

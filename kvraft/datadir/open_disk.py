@@ -21,13 +21,14 @@ from kvraft.consensus.log.journal import (
     payload_of,
 )
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import COMPRESSED
-from kvraft.problems import COPY_ADVICE
+from kvraft.problems import COPY_ADVICE, INCOMPLETE_BACKUP
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk
 from kvraft.storage.errors import (
@@ -40,7 +41,7 @@ from kvraft.storage.errors import (
 )
 from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.serving_floor import ServingFloor
-from kvraft.storage.snapshot_file import SnapshotFile, verify_backup
+from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotFile, verify_backup
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
 
@@ -92,6 +93,22 @@ class Backup:
         self._store.unpin(self._snapshot)
 
 
+class IncompleteBackup(Backup):
+    """A backup whose header marks it as incomplete. It must be read from start to end."""
+
+    def __init__(self, store: SnapshotStore) -> None:
+        super().__init__(store)
+        self.total_bytes = dataclasses.replace(self._snapshot, meta=INCOMPLETE).file_bytes
+        self._pieces = filter(None, self._snapshot.with_meta(INCOMPLETE))
+        self._left = b""
+
+    def read(self, offset: int, size: int) -> bytes:
+        del offset
+        left = self._left or next(self._pieces, b"")
+        self._left = left[size:]
+        return left[:size]
+
+
 @dataclass(frozen=True, slots=True)
 class OpenDisk:
     disk: Disk
@@ -106,8 +123,8 @@ class OpenDisk:
         """Return the wall-clock seconds since this node last recorded a commit."""
         return time.time() - Path(self.directory.path, "committed").stat().st_mtime
 
-    def open_current(self) -> Backup:
-        return Backup(self.snapshots)
+    def open_current(self, *, is_incomplete: bool = False) -> Backup:
+        return (IncompleteBackup if is_incomplete else Backup)(self.snapshots)
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
         """Durably save the cluster ID, and whether the node is rejoining after losing its data."""
@@ -374,12 +391,30 @@ def restore(opened: OpenDisk, path: str) -> None:
     frozen.release()
     writer.commit()
     opened.directory.save_identity(dataclasses.replace(identity, origin=_origin_of(backup)))
-    logger.info("restored %d keys, revision %d, from %s", machine.key_count, machine.revision, path)
+    keys, revision, mode = machine.key_count, machine.revision, described_mode(machine)
+    level = logging.INFO if machine.access.mode is Mode.ON else logging.WARNING
+    logger.log(level, "restored %d keys, revision %d, from %s; %s", keys, revision, path, mode)
+    if backup.meta == INCOMPLETE:
+        logger.warning("%s", INCOMPLETE_BACKUP)
+
+
+def described_mode(state: StateMachine) -> str:
+    """Return the access mode of a backup's state, and what it means for a restored cluster."""
+    if state.access.mode is Mode.ON:
+        return "access control is on"
+    return (
+        f"access control is {'off' if state.access.mode is Mode.OFF else 'in a dry run'}, so a "
+        "restored node serves anybody unless it runs with --require-access-control"
+    )
 
 
 def _origin_of(backup: SnapshotFile) -> int:
-    """Return a non-zero fingerprint that records which backup a node was restored from."""
-    return int.from_bytes(hashlib.blake2b(backup.digest, digest_size=8).digest()) >> 1 | 1
+    """Return a non-zero fingerprint that records which backup a node was restored from, and how.
+
+    Releases before 0.5 derive another state from the same backup, and compute another fingerprint.
+    """
+    digest = hashlib.blake2b(backup.digest, digest_size=8, person=b"restore 0.5").digest()
+    return int.from_bytes(digest) >> 1 | 1
 
 
 def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:

@@ -22,6 +22,7 @@ from kvraft.consensus.interface import (
     NotHandedOver,
     ProposeDone,
     Role,
+    ServingFloor,
     TransferDone,
 )
 from kvraft.core.access_commands import RECOVERY, Mode
@@ -108,6 +109,7 @@ class Log:
 
     role = Role.LEADER
     term = 1
+    serving_floor = ServingFloor(is_caught_up=True)
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -130,6 +132,9 @@ class Log:
 
     def read_barrier(self, done: BarrierDone) -> None:
         self._readers.append(done)
+
+    def raise_floor(self, index: int, **_flags: bool) -> None:
+        """Do nothing: a store in memory never restarts."""
 
     def status(self) -> ConsensusStatus:
         at, newest = self.index, self.newest
@@ -226,7 +231,8 @@ class InMemoryEnvironment:
     def counters(self) -> Mapping[str, int]:
         return {}
 
-    def open_backup(self) -> _Snapshot:
+    def open_backup(self, *, is_incomplete: bool) -> _Snapshot:
+        assert not is_incomplete, "a store in memory has always caught up"
         if self._log.newest is None:
             raise FileNotFoundError("there is no snapshot yet")
         return self._log.newest

@@ -56,6 +56,7 @@ from kvraft.node.plain_passwords import PlainPasswords
 from kvraft.problems import Code, Problem
 from kvraft.replica.credentials import Credential
 from kvraft.replica.limits import limits_within, log_tail_bytes
+from kvraft.replica.mode_switch import PEER_TLS_ADVICE
 from kvraft.replica.replica import Replica
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import (
@@ -171,9 +172,18 @@ class Server:
             addresses if config.grpc_server is GrpcServerKind.GRPCIO else 1
         )
         self._served = AddressMonitor((listen, *for_http), self._move)
+        is_peer_port_open = self._is_peer_port_open()
+        if is_peer_port_open and config.require_access_control:
+            raise TlsError(
+                f"--require-access-control is set, but the peer port {config.peer_listen} would "
+                "accept connections from other hosts without a node's certificate, which bypasses "
+                f"access control; {PEER_TLS_ADVICE}"
+            )
         self._compose(loop)
+        self._replica.is_peer_port_open = is_peer_port_open
         members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
         services = self._build_services(listeners, members)
+        self._replica.reports.activity = services.traffic.activity
         http = self._build_http(services) if for_http else None
         service = self._build_grpc(services, str(listen), http)
         self._engine.start()
@@ -212,12 +222,15 @@ class Server:
             return ALONE
         await self._transport.start(self._engine)
         host, address = config.peer_listen.host, self._transport.address
-        is_guarded = self._peer_tls and not (config.peer_tls_optional or self._shares_ca())
-        self._replica.is_peer_port_open = not is_guarded and is_exposed(config.peer_listen)
         if is_loopback_by_name(host, address.host):
             self._warn(Code.PEER_PORT_LOOPBACK.of(host=host, address=address.host))
         is_alone = config.is_single and not self._engine.status().peers
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
+
+    def _is_peer_port_open(self) -> bool:
+        """Return whether other hosts can use the peer port without a node's certificate."""
+        is_guarded = self._peer_tls and not (self._config.peer_tls_optional or self._shares_ca())
+        return not is_guarded and is_exposed(self._config.peer_listen)
 
     def _shares_ca(self) -> bool:
         peer, client = self._peer_tls, self._client_tls
@@ -226,7 +239,7 @@ class Server:
     def _note_open_clients(self) -> None:
         """Log once if anybody on the network may use the store. Containers always listen there."""
         config = self._config
-        if config.client_tls is not None or self._replica.machine.access.mode is Mode.ON:
+        if config.client_tls is not None or self._replica.serving.mode is Mode.ON:
             return
         if exposed := [str(at) for at in (config.listen, config.http_listen) if is_exposed(at)]:
             logger.warning(
@@ -353,6 +366,7 @@ class Server:
             idle_s=max(disk.idle_s(), 0.0),
             host_problems=self._problems,
             make_room=driver.make_room,
+            requires_access=config.require_access_control,
         )
 
     def _build_engine(
@@ -376,6 +390,7 @@ class Server:
             addresses=config.addresses,
             bootstrap_size=0 if config.rejoin else len(config.peers) or 1,
             frontends=config.frontends,
+            floor=disk.directory.floor.stored,
         )
         return RaftEngine(
             config.name,

@@ -44,14 +44,14 @@ class Housekeeping:
         self._host = host
         self.memory_limit = memory_limit
         """The last known memory limit of this process in bytes; 0 if unknown."""
-        self._is_short = self._has_checked = self._is_bypassed = False
+        self._is_short = self._has_checked = self._has_warned = False
 
     def check(self) -> None:
         """Check disk space and memory, and send the peers a status report. Runs every second."""
         self._has_checked = True
         self._watch_disk()
         self._watch_memory()
-        self._watch_peer_port()
+        self._watch_access()
         self._replica.help_lagging_followers(self.memory_limit)
 
     def _watch_disk(self) -> None:
@@ -64,11 +64,11 @@ class Housekeeping:
             text = f"only {free >> 20} MiB of disk space left: handing leadership over to {to}"
             self._host.event(text, warning=True)
 
-    def _watch_peer_port(self) -> None:
+    def _watch_access(self) -> None:
         problem = self._replica.access_problem()
-        if problem is not None and not self._is_bypassed:
+        if problem is not None and not self._has_warned:
             self._host.event(str(problem), warning=True)
-        self._is_bypassed = problem is not None
+        self._has_warned = problem is not None
 
     def _watch_memory(self) -> None:
         limit, before = self._host.memory_limit(), self.memory_limit

@@ -9,10 +9,12 @@ from kvraft.core.commands import Command
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
 from kvraft.replica.contention import Contention
+from kvraft.replica.expiries import Expiries
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import BarrierDone, Denied, Done
 from kvraft.replica.reports import PeerReport
 from kvraft.replica.retries import Retries
+from kvraft.replica.serving import Serving
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -64,7 +66,7 @@ class BackupReader(Protocol):
     def read(self, offset: int, size: int) -> bytes:
         """Read up to `size` bytes at `offset`, or raise OSError.
 
-        This method blocks, so call it on a worker thread, one call at a time.
+        This method blocks, so call it on a worker thread, one call at a time, and in order.
         """
         ...
 
@@ -85,6 +87,8 @@ class Node(Protocol):
     """The name of the leader, or None if this node knows no leader."""
     leader_term: int
     """The newest term in which this node has known a leader since it started; otherwise 0."""
+    serving: Serving
+    """Decides when `machine` may be served without a read barrier, and under which access mode."""
     watches: WatchHub
     locks: LockHub
     retries: Retries
@@ -126,6 +130,14 @@ class Node(Protocol):
 
         The leader enforces this itself when it receives `SetAccess`.
         """
+        ...
+
+    def unconfirmed_members(self) -> list[str]:
+        """Return the members that have not confirmed to this node that they enforce the mode ON."""
+        ...
+
+    def expiries(self) -> Expiries:
+        """Return when tokens and the administrators' credentials expire, by the local state."""
         ...
 
     def endpoints(self) -> Mapping[str, str]:
@@ -176,6 +188,9 @@ class Node(Protocol):
         """Take a snapshot, and call `done` with its log index once it is durable."""
         ...
 
-    def open_backup(self) -> BackupReader:
-        """Open the newest snapshot file. Call this right after `take_snapshot` has completed."""
+    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
+        """Open the newest snapshot file. Call this right after `take_snapshot` has completed.
+
+        With `is_incomplete`, the file says that its node had not caught up with the cluster.
+        """
         ...

@@ -57,8 +57,11 @@ from kvraft.replica.batcher import (
 from kvraft.replica.catch_up import Throttle, log_room
 from kvraft.replica.cluster_name import ClusterNameProposer
 from kvraft.replica.commit_delay import CommitDelay
+from kvraft.replica.confirmations import Confirmations
 from kvraft.replica.contention import Contention
+from kvraft.replica.expiries import Expiries
 from kvraft.replica.forwarding import (
+    Enforcing,
     Forward,
     Forwarder,
     ForwardReply,
@@ -74,6 +77,7 @@ from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberPr
 from kvraft.replica.learners import Learners, not_about
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
+from kvraft.replica.mode_switch import closing_refusal, mode_set_by, obstacles, opening_refusal
 from kvraft.replica.outcomes import (
     Answer,
     BarrierDone,
@@ -84,10 +88,10 @@ from kvraft.replica.outcomes import (
     bucket_of,
     expire,
 )
-from kvraft.replica.peer_ports import obstacles, switch_refusal
 from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.retries import Retries
+from kvraft.replica.serving import LOCKED, Serving
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.space import Admission
 from kvraft.replica.timings import Timings
@@ -120,8 +124,10 @@ class _ReadGroup:
 class Readers:
     """Batches linearizable reads into read barriers (ReadIndex rounds)."""
 
-    def __init__(self, consensus: Consensus, limits: ReplicaLimits, timings: Timings) -> None:
-        self._consensus = consensus
+    def __init__(
+        self, consensus: Consensus, limits: ReplicaLimits, timings: Timings, serving: Serving
+    ) -> None:
+        self._consensus, self._serving = consensus, serving
         self._limits = limits
         self._timings = timings
         self.waiting: list[_ReadGroup] = []
@@ -147,6 +153,10 @@ class Readers:
         group.callbacks.append(done)
         group.reads += reads
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._count
+
     def flush(self) -> None:
         """Start one read barrier for all waiting reads. At least one read must be waiting."""
         groups, self.waiting = self.waiting, []
@@ -158,6 +168,8 @@ class Readers:
             denied = None if failure is None else self._no_round(failure)
             if denied is None:
                 self._timings.on_confirmed(began)
+                if not self._serving.is_current:
+                    self._serving.on_barrier()
             for group in groups:
                 self.deadlines.discard(group)
                 group.finish(denied)
@@ -199,13 +211,15 @@ class Environment(Alarm, Protocol):
         """Return the disk and connection counters for the node's status."""
         ...
 
-    def open_backup(self) -> BackupReader:
-        """Open the current snapshot file."""
+    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
+        """Open the current snapshot file, optionally with a header that marks it as incomplete."""
         ...
 
 
 OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
 """Commands that the leader proposes without a client request."""
+HEARD_ALL_S = 3.0
+"""Time after its start by which a node has the periodic reports of all reachable members."""
 _MEMBER_RESULTS = (MemberResult, UpgradeResult, NameResult)
 
 
@@ -226,6 +240,7 @@ class Replica:
         idle_s: float = 0.0,
         host_problems: Callable[[], Iterable[Problem]] = tuple,
         make_room: Callable[[], None] = lambda: None,
+        requires_access: bool = False,
     ) -> None:
         """Create the replica, and its Raft engine by calling `build_consensus`.
 
@@ -233,6 +248,7 @@ class Replica:
         - `idle_s`: the time since the data directory was last written.
         - `host_problems`: returns warnings about the machine and the settings.
         - `make_room`: restarts the process if memory runs low while a snapshot is being loaded.
+        - `requires_access`: whether the node runs with `--require-access-control`.
         """
         self.name = name
         self.now = environment.now
@@ -242,6 +258,7 @@ class Replica:
         self.version = version
         self._named = cluster_name
         self.machine = StateMachine()
+        self._expiries = Expiries(self.machine.access)
         self._environment = environment
         self._limits = limits or ReplicaLimits()
         self._request_limits = request_limits or RequestLimits()
@@ -262,7 +279,9 @@ class Replica:
         once per tick, and consensus repeats it for each proposal and read barrier.
         """
         self._slice_at = 0.0
-        self.consensus = build_consensus(self)
+        self.consensus = consensus = build_consensus(self)
+        self.serving = Serving(consensus, lambda: self.machine, requires_access=requires_access)
+        self._confirmations = Confirmations(consensus, name, requires_access=requires_access)
         self._build_parts()
 
     def _build_parts(self) -> None:
@@ -285,7 +304,7 @@ class Replica:
             throttle=self._throttle,
             unix_ms=self._entry_unix_ms,
         )
-        self._readers = Readers(consensus, limits, self.timings)
+        self._readers = Readers(consensus, limits, self.timings, self.serving)
         self._forwarder = Forwarder(consensus, limits, first_id)
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
@@ -353,6 +372,8 @@ class Replica:
             self._enqueue(command, deadline, done)
         elif self.leader is None:
             done(self._no_quorum("no leader is known"))
+        elif self.serving.requires_access and mode_set_by(command) not in (None, Mode.ON):
+            done(cast("Denied", opening_refusal(self._confirmations.requiring())))
         else:
             self._forwarder.forward(
                 self.leader, command, now=self.now(), deadline=deadline, done=done
@@ -420,9 +441,8 @@ class Replica:
     def confirm_move(self) -> str | None:
         return self.consensus.confirm_move()
 
-    def open_backup(self) -> BackupReader:
-        """Open the current snapshot file."""
-        return self._environment.open_backup()
+    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
+        return self._environment.open_backup(is_incomplete=is_incomplete)
 
     @property
     def overloaded(self) -> Denied | None:
@@ -452,17 +472,35 @@ class Replica:
         return is_long and not self.quorum_reachable()
 
     def upgrades_soon(self) -> bool:
-        return not waits_for(self.consensus, self.machine, NEWEST_VERSION)
+        following = min(self.machine.version + 1, NEWEST_VERSION)
+        return not waits_for(self.consensus, self.machine, following)
 
     def access_obstacles(self) -> list[Denied]:
         members = {self.name, *(peer.name for peer in self.consensus.status().peers)}
         reported = {**self.reports.open_peer_ports(), self.name: self.is_peer_port_open}
         return obstacles(members, reported)
 
+    def unconfirmed_members(self) -> list[str]:
+        return self._confirmations.unconfirmed(self.machine, self.mode_index)
+
+    def expiries(self) -> Expiries:
+        self._expiries = self._expiries.of(self.machine.access)
+        return self._expiries
+
     def access_problem(self) -> Problem | None:
-        """Return a warning if this node's peer port bypasses access control."""
+        """Return a warning if this node's peer port bypasses access control, or if this node waits
+        for access control to be switched on.
+        """
+        if self.serving.is_locked and self.serving.is_current:
+            return Code.ACCESS_REQUIRED.of(node=self.name)
         is_bypassed = self.is_peer_port_open and self.machine.access.mode is Mode.ON
         return Code.PEER_PORT_OPEN.of(node=self.name) if is_bypassed else None
+
+    def _unconfirmed_problem(self) -> Problem | None:
+        """Only a leader warns, because it hears from every member that is up to date."""
+        has_heard = self._confirmations.saw_switch or self.now() - self._started_at >= HEARD_ALL_S
+        members = self.unconfirmed_members() if self._leading and has_heard else ()
+        return Code.ACCESS_UNCONFIRMED.of(members=", ".join(members)) if members else None
 
     def endpoints(self) -> Mapping[str, str]:
         return {name: hello.endpoint for name, hello in self.consensus.known_peers().items()}
@@ -504,8 +542,10 @@ class Replica:
         learners = self._leading.reconfiguration.problems(listed) if self._leading else ()
         of_leader = (*self._throttle.problems(), *learners)
         of_host = (*self._host_problems(), *growth_warnings(status))
-        bypass = filter(None, (self.access_problem(),))
-        found = (*bypass, *status.problems, *of_leader, *short, *of_host)
+        of_access = filter(None, (self.access_problem(), self._unconfirmed_problem()))
+        # A node that is replaying its log would warn about tokens that were replaced long ago.
+        expiring = self.expiries().problems(self.unix_ms()) if self.serving.is_current else ()
+        found = (*of_access, *expiring, *status.problems, *of_leader, *short, *of_host)
         return tuple(not_about(status.learners if self.leader else (), found))
 
     # -- called by the driver
@@ -523,6 +563,7 @@ class Replica:
             self.is_peer_port_open,
         )
         self.reports.tell(report, self.now())
+        self._confirmations.tell(self.machine)
         self._update_limits()
         if report.reaches_majority:
             self._majority_at = self.now()
@@ -583,6 +624,8 @@ class Replica:
         if self._leading:
             self._leading.upgrades.expire(now)
         self._forwarder.step(now)
+        if not self.serving.is_current and self._readers.is_idle:
+            self.read_barrier(inf, lambda _: None)  # so that no client has to wait for the first
 
     def stop_accepting(self) -> None:
         """Reject new requests during shutdown, so that the requests in flight can finish."""
@@ -720,6 +763,8 @@ class Replica:
                 self.handover.on_room(peer)
             case Report():
                 self.reports.take(peer, message, self.now())
+            case Enforcing():
+                self._confirmations.take(peer, message)
 
     def on_peer_lost(self, peer: str) -> None:
         self._forwarder.on_peer_lost(peer)
@@ -785,7 +830,7 @@ class Replica:
         denied = self.admission.check(command, machine)
         mutation = bare.mutation if bare.__class__ is Request else bare
         if mutation.__class__ is SetAccess:
-            denied = switch_refusal(mutation, machine.access.mode, self.access_obstacles())
+            denied = self._switch_refusal(mutation.mode)
         if denied is not None:
             done(denied)
             return
@@ -801,6 +846,12 @@ class Replica:
         elif not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._has_accepted = True
             self._environment.wake()
+
+    def _switch_refusal(self, mode: Mode) -> Denied | None:
+        if mode is not Mode.ON:
+            return opening_refusal(self._confirmations.requiring())
+        is_on = self.machine.access.mode is Mode.ON
+        return None if is_on else closing_refusal(self.access_obstacles())
 
     def _validate(self, command: Command) -> Refused | None:
         return validate(command, self._request_limits)
@@ -842,8 +893,16 @@ class Replica:
         self._batcher.submit(command, float("inf"), done, first=True)
 
     def _follow_mode(self) -> None:
-        if (mode := self.machine.access.mode) is not self._mode:
-            self.mode_index, self._mode = self.machine.index, mode
+        if (mode := self.machine.access.mode) is self._mode:
+            return
+        self.mode_index, self._mode = self.machine.index, mode
+        if mode is Mode.ON:
+            self.serving.on_closed()
+            self._confirmations.saw_switch = self.serving.is_current
+            self._confirmations.tell(self.machine)
+        elif self.serving.requires_access:  # a leader that did not know has opened the cluster
+            self.watches.revoke_all(LOCKED.refused)
+            self.locks.revoke_all(LOCKED.refused)
 
     def _members_changed(self) -> None:
         machine, listed = self.machine, self.machine.configuration

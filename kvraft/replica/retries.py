@@ -53,7 +53,7 @@ class Attempts(Submitter, Protocol):
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
 
     def upgrades_soon(self) -> bool:
-        """Return whether nothing holds the cluster back from the newest version."""
+        """Return whether nothing holds the cluster back from its next version."""
 
 
 class Cancellable(Protocol):

@@ -642,6 +642,11 @@ class WatchHub:
         if self._to_wake or self._news:
             self._wake_some(now)
 
+    def revoke_all(self, refused: Refused) -> None:
+        """Close all watches, because no client may use this node any more."""
+        for watcher in list(self._watchers):
+            self._revoke(watcher, refused)
+
     def stop(self, message: str) -> None:
         """Close all watches and reject new ones, because the node is shutting down."""
         self._stopped = message

@@ -1,4 +1,4 @@
-"""The durable record of the oldest state that a node may serve. `replica/serving.py` has the rule."""
+"""The record of the oldest state that a node may serve. `replica/serving.py` has the rule."""
 
 import json
 from typing import Final, NamedTuple

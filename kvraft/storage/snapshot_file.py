@@ -23,6 +23,8 @@ BLOCK_BYTES = 64 << 10
 """Size of a snapshot block: quick to verify and send, yet large relative to its header."""
 META_BYTES = 64 << 10
 """Maximum size of the caller's metadata in the snapshot header."""
+INCOMPLETE = b"incomplete"
+"""The metadata of a backup from a node that had never caught up with its cluster."""
 _VERSION = 1
 _MAGIC = b"KVRS"
 _HEADER = struct.Struct(">4sBQQI")
@@ -78,6 +80,13 @@ class SnapshotFile:
     def read_file(self, offset: int, size: int) -> bytes:
         """Read raw bytes of the file, for a backup."""
         return self.disk.read(self.path, offset, size)
+
+    def with_meta(self, meta: bytes) -> Iterator[bytes]:
+        """Yield the pieces of a file with the same state and with other metadata."""
+        encoder = SnapshotEncoder(self.index, self.term, meta)
+        yield encoder.header()
+        yield from map(encoder.feed, self.blocks())
+        yield encoder.finish()
 
     def _block(self, raw: memoryview, start: int, number: int, at: int) -> memoryview:
         expected = min(BLOCK_BYTES, self.state_bytes - number * BLOCK_BYTES)

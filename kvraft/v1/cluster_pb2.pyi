@@ -350,18 +350,20 @@ class SnapshotRequest(_message.Message):
     def __init__(self, consistency: _Optional[_Union[_kv_messages_pb2.Consistency, str]] = ...) -> None: ...
 
 class SnapshotResponse(_message.Message):
-    __slots__ = ("index", "revision", "total_bytes", "chunk", "cut_off_ms")
+    __slots__ = ("index", "revision", "total_bytes", "chunk", "cut_off_ms", "is_incomplete")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     CHUNK_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
     index: int
     revision: int
     total_bytes: int
     chunk: bytes
     cut_off_ms: int
-    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ...) -> None: ...
+    is_incomplete: bool
+    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ..., is_incomplete: bool = ...) -> None: ...
 
 class StateHashRequest(_message.Message):
     __slots__ = ()

@@ -5,13 +5,14 @@ import time
 from collections.abc import Callable, Collection, Mapping
 
 from kvraft.api.limits import ServiceLimits
-from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role
+from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role, ServingFloor
 from kvraft.core.commands import Bootstrap, Command, Entry, Member
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.validation import validate
 from kvraft.problems import Code
 from kvraft.replica.contention import Contention
+from kvraft.replica.expiries import Expiries
 from kvraft.replica.forwarding import Report
 from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.limits import ReplicaLimits
@@ -19,6 +20,7 @@ from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
 from kvraft.replica.reports import PeerReport
 from kvraft.replica.retries import Retries
+from kvraft.replica.serving import Serving
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -52,6 +54,8 @@ class ScriptedNode:
     def __init__(self, name: str = "n1") -> None:
         self.name = name
         self.machine = StateMachine()
+        self.serving_floor = ServingFloor()
+        self.serving = Serving(self, lambda: self.machine, requires_access=False)
         self.term = self.leader_term = 7
         self.leader: str | None = name
         self.cluster_name = ""
@@ -85,6 +89,10 @@ class ScriptedNode:
         """Make the node a member of a cluster of three."""
         members = tuple(Member(f"n{number}", number) for number in (1, 2, 3))
         self.apply(Bootstrap(CLUSTER_ID, members, ApplyLimits()))
+        self.serving.on_barrier()
+
+    def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
+        self.serving_floor = ServingFloor(is_caught_up, is_closed, index)
 
     def apply(self, command: Command) -> Answer:
         machine = self.machine
@@ -202,6 +210,12 @@ class ScriptedNode:
     def access_obstacles(self) -> list[Denied]:
         return []
 
+    def unconfirmed_members(self) -> list[str]:
+        return []
+
+    def expiries(self) -> Expiries:
+        return Expiries(self.machine.access)
+
     def endpoints(self) -> Mapping[str, str]:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}
 
@@ -224,6 +238,6 @@ class ScriptedNode:
         self.barriers.append(deadline)
         done(self.script.pop(0) if self.script else self.backup.index)
 
-    def open_backup(self) -> BytesBackup:
+    def open_backup(self, *, is_incomplete: bool) -> BytesBackup:
         self.backup.closed = False
         return self.backup

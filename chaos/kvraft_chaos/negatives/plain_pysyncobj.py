@@ -35,6 +35,7 @@ from kvraft.consensus.interface import (
     ProposeDone,
     Role,
     Runtime,
+    ServingFloor,
     SnapshotSink,
     TransferDone,
 )
@@ -285,6 +286,11 @@ class PlainEngine:
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:
         del to
         done(NotHandedOver("plain PySyncObj is not asked to"))
+
+    serving_floor = ServingFloor(is_caught_up=True)
+
+    def raise_floor(self, index: int, **_flags: bool) -> None:
+        """Do nothing: a node of plain PySyncObj serves whatever state it has."""
 
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""

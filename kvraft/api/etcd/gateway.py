@@ -118,6 +118,9 @@ class EtcdGateway(Gateway):
             raise _no_leader()
         return fences
 
+    def _serves_locally(self) -> bool:
+        return self._serving.is_current
+
     def _lacks_own_writes(self) -> bool:
         """Return whether this node has answered a write that it has yet to apply, and soon can.
 

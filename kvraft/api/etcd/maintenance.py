@@ -170,7 +170,8 @@ class MaintenanceService:
             raise EtcdError(BAD_TRANSFEREE)
         if name != node.name:
             deadline = context.deadline(self._calls.limits)
-            await granted(partial(node.transfer_leadership, name, deadline))
+            with self._gateway.gatekeeper.audited(context, "TransferLeadership", to=name):
+                await granted(partial(node.transfer_leadership, name, deadline))
         return maintenance_pb2.MoveLeaderResponse()
 
     async def Downgrade(self, _request: object, _context: RequestContext) -> NoReturn:

@@ -335,4 +335,5 @@ class WatchService:
         send: Send[bytes],
     ) -> None:
         """Create and cancel watches as the client requests, and send their events."""
+        await self.calls.gateway.until_serving(context)  # "now" must not be an old revision
         await self.streams.run(WatchStream(self, context, send), requests)

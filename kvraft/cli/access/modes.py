@@ -12,6 +12,7 @@ from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.formats.printable import printable
+from kvraft.problems import Code
 from kvraft_client.access import Mode, Refusal, Refusals
 from kvraft_client.errors import InvalidRequest
 
@@ -31,6 +32,7 @@ def status(settings: Settings) -> None:
     _print_fields(mode=found.mode, users=found.users, admins=", ".join(found.admins) or NO_USER)
     for each in found.obstacles:
         _print_fields(obstacle=each)
+    _print_fields(unconfirmed=", ".join(found.pending_members))
 
 
 @app.client_command("whoami", "kvraft access whoami --token-file billing.token")
@@ -111,10 +113,13 @@ def refused(settings: Settings) -> None:
 
 @app.client_command("on", "kvraft access on --token-file admin.token")
 def switch_on(settings: Settings) -> None:
-    """Refuse every request that lacks a credential or a right, on all nodes at once.
+    """Refuse every request that lacks a credential or a right.
 
     The command is refused unless your credential belongs to an administrator, or if a peer port
     would bypass access control. Try `kvraft access dry-run` first.
+
+    A member that lags or is cut off serves its local data to anybody until it has applied the
+    switch. The command names such members, and `kvraft status` warns until they have applied it.
     """
     _switch(settings, "on", "access control is on")
 
@@ -127,8 +132,10 @@ def switch_off(settings: Settings) -> None:
 
 def _switch(settings: Settings, mode: Mode, done: str) -> None:
     with settings.client() as kv:
-        kv.access.set_mode(mode)
-    print_done(settings, done, {"mode": mode})
+        pending = kv.access.set_mode(mode)
+    print_done(settings, done, {"mode": mode, **({"pending_members": pending} if pending else {})})
+    if pending:
+        tell(f"warning: {Code.ACCESS_UNCONFIRMED.of(members=', '.join(pending))}")
 
 
 def _refusals(settings: Settings) -> Refusals:

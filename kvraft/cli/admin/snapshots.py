@@ -12,6 +12,7 @@ from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import count_of_keys, print_done, print_json, spinner, tell_if_old
 from kvraft.formats.printable import printable
+from kvraft.problems import INCOMPLETE_BACKUP
 from kvraft_client.values import SnapshotInfo
 
 if TYPE_CHECKING:
@@ -93,9 +94,11 @@ def save(
     done = f"{info.path}: {size} bytes, revision {revision}, index {info.index}"
     if isinstance(file, Path):
         answer = {"file": info.path, "index": info.index, "revision": revision, "bytes": size}
-        print_done(settings, done, answer)
+        print_done(settings, done, answer | ({"is_incomplete": True} if info.is_incomplete else {}))
     else:
         typer.echo(done, err=True)
+    if info.is_incomplete:
+        tell(f"warning: {INCOMPLETE_BACKUP}")
 
 
 @app.reporting_command("check", "kvraft snapshot check backup.kvraft")
@@ -104,32 +107,37 @@ def check(
     *,
     as_json: bool,
 ) -> None:
-    """Verify a backup by reading all of it, and print a summary.
+    """Verify a backup by reading all of it, and print a summary with its access mode.
 
     The check needs as much memory as a node. Exit status 1 if the file is damaged, truncated or not
     a backup.
     """
     from kvraft.core.versions import RELEASES  # noqa: PLC0415 - server code
-    from kvraft.datadir.open_disk import read_backup  # noqa: PLC0415
+    from kvraft.datadir.open_disk import described_mode, read_backup  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
+    from kvraft.storage.snapshot_file import INCOMPLETE  # noqa: PLC0415
 
     with spinner("reading the backup ..."):
         try:
             backup, state = read_backup(OsDisk(), str(file))
         except StorageError as error:
             raise failure(f"error: {error}") from error
-    cluster = f"{state.cluster_id:016x}"
+    cluster, is_incomplete = f"{state.cluster_id:016x}", backup.meta == INCOMPLETE
     if as_json:
         shown = {"file": str(file), "index": backup.index, "revision": state.revision}
         size = {"bytes": backup.file_bytes, "keys": state.key_count}
         named = {"cluster_id": cluster, "cluster_name": state.cluster_name or None}
-        print_json({**shown, **size, **named, "command_version": state.version})
+        mode = state.access.mode.name.lower().replace("_", "-")
+        more = {"command_version": state.version, "access_mode": mode}
+        print_json({**shown, **size, **named, **more, "is_incomplete": is_incomplete})
     else:
         cluster += f" ({state.cluster_name})" if state.cluster_name else ""
         what = f"{count_of_keys(state.key_count)}, revision {state.revision}, of cluster {cluster}"
         needed = f"for kvraft {RELEASES[state.version]} or newer"
-        typer.echo(f"{printable(str(file))} is intact: {what}, {needed}")
+        typer.echo(f"{printable(str(file))} is intact: {what}, {needed}; {described_mode(state)}")
+    if is_incomplete:
+        tell(f"warning: {INCOMPLETE_BACKUP}")
 
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
@@ -159,7 +167,7 @@ def _require_majority(kv: "Client") -> None:
     from kvraft_client.errors import NoQuorum  # noqa: PLC0415
 
     try:
-        kv.get("any")  # any linearizable read shows whether the cluster has a quorum
+        kv.members(consistency="linearizable")  # needs a quorum, but no grant
     except NoQuorum as error:
         error.args = (f"{error}; use --serializable to back up one node's local state",)
         raise

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.api.services import Services
-from kvraft.api.traffic import OK, UNANSWERED
+from kvraft.api.traffic import OK
 from kvraft.consensus.interface import PeerStatus, Role
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason
@@ -28,8 +28,6 @@ ALERTING: Final = frozenset({Reason.NO_QUORUM, Reason.OVERLOAD, Reason.UNKNOWN_R
 """Error reasons that alert rules use. Their counters are exported from startup, so that `rate()`
 sees the first error. Other counters appear on first use, which saves 1,400 time series per node.
 """
-POLLED: Final = ("ClusterService/Status", "ClusterService/Members", "AccessService/WhoAmI")
-"""The methods that the console itself polls, which its graph of requests omits."""
 
 # -- Sampling the node
 #
@@ -114,6 +112,16 @@ class NodeSample:
 
     def access_modes(self) -> Values:
         return {(mode.name.lower(),): int(mode is self.gatekeeper.mode) for mode in Mode}
+
+    def next_expiry(self) -> float | None:
+        node = self.gatekeeper.node
+        now = node.unix_ms()
+        ends = (each.token.expires_unix_ms for each in node.expiries().tokens)
+        return next((end / 1000 for end in ends if end > now), None)
+
+    def admin_expiry(self) -> float | None:
+        last = self.gatekeeper.node.expiries().admin_unix_ms
+        return None if last is None else last / 1000
 
     def refusals(self) -> Values:
         return {
@@ -279,6 +287,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "current warning are absent.",
             lambda seen: Counter((each.code.name,) for each in seen.status.problems),
             ("code",),
+            alerts=True,
         ),
         Metric(
             "audit_lines_dropped_total",
@@ -309,9 +318,25 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         Metric(
             "access_mode",
             GAUGE,
-            "1 for the access `mode` in this node's state, and 0 for the others: off, dry_run, on.",
+            "1 for the access `mode` that this node enforces, and 0 for the others: off, dry_run, "
+            "on.",
             NodeSample.access_modes,
             ("mode",),
+            alerts=True,
+        ),
+        Metric(
+            "token_expires_timestamp_seconds",
+            GAUGE,
+            "Unix time at which the next token expires, unless its user has a newer token with the "
+            "same label. Absent if no such token exists.",
+            NodeSample.next_expiry,
+        ),
+        Metric(
+            "admin_credential_expires_timestamp_seconds",
+            GAUGE,
+            "Unix time at which the last credential of an administrator expires. Absent if an "
+            "administrator has a permanent credential.",
+            NodeSample.admin_expiry,
         ),
         Metric(
             "access_refusals_total",
@@ -320,6 +345,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "dry_run, they were served nevertheless.",
             NodeSample.refusals,
             ("reason", "mode"),
+            alerts=True,
         ),
         Metric(
             "request_seconds",
@@ -803,18 +829,16 @@ class Metrics:
         query.end()
         services = self._services
         timings, backlog = services.figures().timings, services.backlog.counts()
-        ends: Counter[str] = Counter()
-        for method in services.traffic.methods:
-            if not method.name.startswith(POLLED):
-                ends.update(method.ends)
+        totals = services.traffic.totals()
         found = {
-            "at": services.gateway.now(),
-            "requests": ends.total(),
-            "errors": ends.total() - ends[OK] - ends[UNANSWERED],
-            "commits": {"count": sum(timings.commit.counts), "seconds": timings.commit.sum},
+            "at": totals.seconds,
+            "requests": totals.requests,
+            "errors": totals.errors,
+            "commits": {"count": totals.commits, "seconds": totals.commit_seconds},
             "fsyncs": {"count": sum(timings.write.counts), "seconds": timings.write.sum},
             "unfinished_runs": backlog and backlog.failed_runs + backlog.crashed_runs,
             "dead_letters": backlog and backlog.dead_letters,
+            "cluster": [each._asdict() for each in services.traffic.activity.history],
         }
         return Response(200, [("Content-Type", JSON_TYPE)], to_json(found))
 

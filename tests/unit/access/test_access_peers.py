@@ -3,14 +3,14 @@
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.core.access_commands import Grant, Mode, SetAccess, Verb
+from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Reason
 from kvraft.core.layouts import CodecError
 from kvraft.core.results import DeleteResult, Refused
 from kvraft.core.rights import NO_CREDENTIAL, Denial
-from kvraft.replica.forwarding import ForwardReply, Report, decode, encode
+from kvraft.replica.forwarding import Enforcing, ForwardReply, Report, decode, encode
+from kvraft.replica.mode_switch import closing_refusal, obstacles
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.peer_ports import obstacles, switch_refusal
 
 LACKING = Denial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a", None))
 
@@ -19,6 +19,7 @@ LACKING = Denial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a"
     "message",
     [
         Report(is_peer_port_open=True),
+        Enforcing(7, is_required=True),
         ForwardReply(1, Answer(DeleteResult(1), 2, 3, LACKING)),
         ForwardReply(1, Answer(NO_CREDENTIAL.refused, 2, 3, NO_CREDENTIAL)),
     ],
@@ -40,12 +41,10 @@ def test_a_message_survives_its_encoding_but_not_a_truncation(message):
         ({"a": True}, Reason.INVALID),
     ],
 )
-def test_only_switching_on_needs_every_member_to_report_a_closed_peer_port(reports, reason):
+def test_switching_on_needs_every_member_to_report_a_closed_peer_port(reports, reason):
     found = obstacles(["a", "b"], reports)
-    refusal = switch_refusal(SetAccess(Mode.ON), Mode.DRY_RUN, found)
+    refusal = closing_refusal(found)
     assert (refusal and refusal.reason) is reason
-    assert switch_refusal(SetAccess(Mode.DRY_RUN), Mode.OFF, found) is None
-    assert switch_refusal(SetAccess(Mode.OFF), Mode.ON, found) is None
 
 
 def test_the_recovery_token_must_be_long_and_is_never_shown(tmp_path):

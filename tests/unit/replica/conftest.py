@@ -12,6 +12,7 @@ from kvraft.consensus.interface import (
     Hello,
     PeerStatus,
     Role,
+    ServingFloor,
 )
 from kvraft.core.commands import (
     Attach,
@@ -62,6 +63,7 @@ class FakeConsensus:
         self.name, self.peers = name, peers
         self.role = Role.FOLLOWER
         self.term = 1
+        self.serving_floor = ServingFloor()
         self.reachable = True
         self.takes_messages = True
         self.connected = True
@@ -104,6 +106,9 @@ class FakeConsensus:
         proposed, self.proposed = self.proposed, []
         for _, done in proposed:
             done(failure)
+
+    def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
+        self.serving_floor = ServingFloor(is_caught_up, is_closed, index)
 
     def read_barrier(self, done) -> None:
         self.barriers.append(done)
@@ -184,7 +189,7 @@ class FakeRuntime:
     def counters(self) -> dict[str, int]:
         return {"fsyncs": 7}
 
-    def open_backup(self) -> None:
+    def open_backup(self, *, is_incomplete: bool) -> None:
         return None
 
 
@@ -207,6 +212,7 @@ class Rig:
             request_limits=RequestLimits(state_bytes=state_mib << 20),
         )
         self.consensus.application = self.replica
+        self.replica.serving.on_barrier()  # otherwise the replica starts a barrier of its own
 
     @property
     def deadline(self) -> float:

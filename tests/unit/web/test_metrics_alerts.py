@@ -99,6 +99,35 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "11m",
     ),
     "KvraftWarning": (gauge("warnings", 1), "14m", "16m"),
+    "KvraftAccessSwitchedOff": (
+        QUORUM | {'kvraft_access_mode{job="kv",instance="a",mode="on"}': "1x9 0x110"},
+        "10m",
+        "12m",
+    ),
+    "KvraftAccessSwitchedOff, by a restore on new machines": (
+        QUORUM
+        | {
+            'kvraft_access_mode{job="kv",instance="old",mode="on"}': "1x9 stale",
+            'kvraft_access_mode{job="kv",instance="a",mode="on"}': "_x30 0x90",
+        },
+        "29m",
+        "33m",
+    ),
+    "KvraftManyRefusals": (
+        {'kvraft_access_refusals_total{job="kv",instance="a",mode="on"}': "0+120x120"},
+        "5m",
+        "10m",
+    ),
+    "KvraftTokenExpires": (
+        {'kvraft_warnings_by_code{job="kv",instance="a",code="TOKENS_EXPIRING"}': "_x5 1x9"},
+        "3m",
+        "6m",
+    ),
+    "KvraftAdminCredentialExpires": (
+        {'kvraft_warnings_by_code{job="kv",instance="a",code="ADMIN_EXPIRING"}': "_x5 1x9"},
+        "3m",
+        "6m",
+    ),
     "KvraftPeerSlow": (
         gauge("peer_connected", 1, PEER) | gauge("peer_contact_age_seconds", 0.3, PEER),
         "4m",
@@ -248,6 +277,12 @@ QUIET: dict[str, dict[str, str]] = {
     | gauge("peer_connected", 0, PEER)
     | {'kvraft_node_info{job="kv",name="n2"}': "1x180"}
     | QUORUM,
+    "a cluster that was never closed": QUORUM | gauge("access_mode", 0, ',mode="on"'),
+    "a closed cluster with a replaced disk": told("quorum_reachable", {"a": 1, "b": 1})
+    | told("access_mode", {"a": 1, "b": 0}, ',mode="on"'),
+    "refusals in a dry run": {
+        'kvraft_access_refusals_total{job="kv",instance="a",mode="dry_run"}': "0+120x180"
+    },
     "a member that is stopped and removed": QUORUM
     | {
         f'kvraft_peer_connected{{job="kv",instance="a"{PEER}}}': "1x9 0x2 stale",

@@ -1,0 +1,71 @@
+"""Tracks which members enforce access control. A member that lags may still serve strangers."""
+
+from typing import Final
+
+from kvraft.consensus.interface import Consensus, Hello
+from kvraft.core.access_commands import Mode
+from kvraft.core.machine import StateMachine
+from kvraft.replica.forwarding import Enforcing, encode
+
+SINCE_VERSION: Final = 6
+"""The first version whose nodes confirm the access mode."""
+
+
+class Confirmations:
+    """Exchanges `Enforcing` messages, which members send after a switch and once per second."""
+
+    def __init__(self, consensus: Consensus, name: str, *, requires_access: bool) -> None:
+        self._consensus, self._name, self._requires_access = consensus, name, requires_access
+        self._newest: dict[str, Enforcing] = {}
+        self.saw_switch = False
+        """Whether this process was up to date when access control was last switched on."""
+
+    def tell(self, machine: StateMachine) -> None:
+        """Confirm the mode ON to the peers. The serving floor must already record the mode."""
+        if machine.access.mode is not Mode.ON:
+            return
+        message = encode(Enforcing(machine.index, self._requires_access))
+        for peer, hello in self._consensus.known_peers().items():
+            if peer != self._name and _confirms(hello):
+                self._consensus.send_to_peer(peer, message)
+
+    def take(self, peer: str, message: Enforcing) -> None:
+        self._newest[peer] = message
+
+    def unconfirmed(self, machine: StateMachine, mode_index: int) -> list[str]:
+        """Return the members that have not confirmed the mode ON that began at `mode_index`.
+
+        A member that was added later needs no confirmation, because it serves nothing until it has
+        caught up. A member of an older release cannot confirm. It is listed only after a switch, so
+        that the rolling upgrade of a closed cluster causes no warning.
+        """
+        if machine.access.mode is not Mode.ON:
+            return []
+        hellos, added = self._consensus.known_peers(), _added_since(machine, mode_index)
+        return sorted(
+            name
+            for name in self._peers() - added
+            if name not in self._newest or self._newest[name].index < mode_index
+            if self.saw_switch or name not in hellos or _confirms(hellos[name])
+        )
+
+    def requiring(self) -> list[str]:
+        """Return the members that last ran with `--require-access-control`, this node included."""
+        hellos = self._consensus.known_peers()
+        found = [
+            name
+            for name in self._peers() & self._newest.keys()
+            if self._newest[name].is_required and name in hellos and _confirms(hellos[name])
+        ]
+        return sorted([*found, self._name] if self._requires_access else found)
+
+    def _peers(self) -> set[str]:
+        return {peer.name for peer in self._consensus.status().peers}
+
+
+def _confirms(hello: Hello) -> bool:
+    return hello.command_version >= SINCE_VERSION
+
+
+def _added_since(machine: StateMachine, index: int) -> set[str]:
+    return {peer.name for peer in machine.configuration.peers if peer.since >= index}

@@ -1,0 +1,80 @@
+"""Announces the expiry of tokens before it locks out an application or the last administrator.
+
+Every user can read a node's warnings and anybody its metrics, so they name no user and no token.
+"""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from kvraft.core.access import Access, Credential, User
+from kvraft.core.access_commands import Mode
+from kvraft.problems import Code, Problem
+
+NOTICE_MS: Final = 14 * 86_400_000
+"""A node warns this long before a token expires, or for half of a shorter-lived token's life."""
+
+
+class ExpiringToken(NamedTuple):
+    user: User
+    token: Credential
+
+    def is_due(self, unix_ms: int) -> bool:
+        """Return whether the token is still valid, and its expiry is near enough for a warning."""
+        expires = self.token.expires_unix_ms
+        notice_ms = min(NOTICE_MS, (expires - self.token.created_unix_ms) // 2)
+        return 0 < expires - unix_ms <= notice_ms
+
+
+class Expiries:
+    """The expiry times in one revision of the access state."""
+
+    def __init__(self, access: Access) -> None:
+        self._access, self._revision = access, access.revision
+        users = [user for user in access.users.values() if user.enabled]
+        found = (ExpiringToken(user, token) for user in users for token in _latest_tokens(user))
+        self.tokens = sorted(
+            (each for each in found if each.token.expires_unix_ms),
+            key=lambda each: each.token.expires_unix_ms,
+        )
+        """The tokens of enabled users that expire and have no successor, the earliest first."""
+        admins = (user for user in users if access.rights_of(user).is_admin)
+        ends = [each.expires_unix_ms for user in admins for each in user.credentials]
+        self.admin_unix_ms = max(ends) if ends and all(ends) else None
+        """When the last credential of an administrator expires. None if one of them never does."""
+
+    def of(self, access: Access) -> "Expiries":
+        """Return this object if it describes `access`, and a new one otherwise."""
+        is_current = access is self._access and access.revision == self._revision
+        return self if is_current else Expiries(access)
+
+    def due(self, unix_ms: int) -> list[ExpiringToken]:
+        """Return the tokens that expire soon, the earliest first."""
+        return [each for each in self.tokens if each.is_due(unix_ms)]
+
+    def problems(self, unix_ms: int) -> Iterator[Problem]:
+        """Yield the warnings. With access control off, an expiry locks nobody out."""
+        if self._access.mode is Mode.OFF:
+            return
+        if (last := self.admin_unix_ms) is not None and last - unix_ms <= NOTICE_MS:
+            code = Code.ADMIN_EXPIRING if unix_ms < last else Code.ADMIN_EXPIRED
+            yield code.of(time=_in_words(last))
+        if due := self.due(unix_ms):
+            first = _in_words(due[0].token.expires_unix_ms)
+            yield Code.TOKENS_EXPIRING.of(count=len(due), time=first)
+
+
+def _latest_tokens(user: User) -> list[Credential]:
+    """Return a user's tokens, without those whose label has a newer token that lasts longer."""
+    found: list[Credential] = []
+    lasts: dict[str, float] = {}
+    for token in reversed(user.tokens):
+        until = token.expires_unix_ms or float("inf")
+        if until > lasts.get(token.name, 0):
+            lasts[token.name] = until
+            found.append(token)
+    return found
+
+
+def _in_words(unix_ms: int) -> str:
+    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"

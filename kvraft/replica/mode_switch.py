@@ -1,0 +1,62 @@
+"""Refuses changes of the access mode that would defeat access control.
+
+Switching on is refused while a peer port is open. Anybody who may connect to that port can pose as
+a node, and can therefore read and change everything. Switching off is refused while a member
+requires access control.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from kvraft.core.access_commands import Mode, SetAccess
+from kvraft.core.commands import As, Command, Outcome, Reason, Request
+from kvraft.replica.outcomes import Denied
+
+PEER_TLS_ADVICE: Final = (
+    "set --peer-tls-ca, --peer-tls-cert and --peer-tls-key on every node, with a CA that signs no "
+    "client certificates, and remove --peer-tls-optional"
+)
+
+
+def mode_set_by(command: Command) -> Mode | None:
+    """Return the mode to which a command switches, or None for any other command."""
+    bare = command.command if command.__class__ is As else command
+    mutation = bare.mutation if bare.__class__ is Request else bare
+    return mutation.mode if mutation.__class__ is SetAccess else None
+
+
+def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[Denied]:
+    """Return why access control must not be switched on. `is_open` has the members' reports."""
+    names, found = sorted(members), []
+    if opened := [name for name in names if is_open.get(name)]:
+        text = (
+            f"the peer port of {', '.join(opened)} accepts connections from other hosts without a "
+            "node's certificate, which would bypass access control"
+        )
+        found.append(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=PEER_TLS_ADVICE))
+    if silent := [name for name in names if name not in is_open]:
+        text = f"{', '.join(silent)} has not reported whether its peer port bypasses access control"
+        advice = "start or remove the member, and try again"
+        found.append(Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice))
+    return found
+
+
+def closing_refusal(found: Sequence[Denied]) -> Denied | None:
+    """Return the refusal to switch access control on, given the obstacles."""
+    if not found:
+        return None
+    first = found[0]
+    text = f"cannot switch access control on: {first.message}"
+    return Denied(first.reason, first.outcome, text, advice=first.advice)
+
+
+def opening_refusal(requiring: Sequence[str]) -> Denied | None:
+    """Return the refusal of a mode other than ON, given the members that require that mode."""
+    if not requiring:
+        return None
+    text = (
+        "cannot switch access control off or to a dry run, because --require-access-control is "
+        f"set on {', '.join(requiring)}"
+    )
+    advice = "restart every node without that setting first"
+    return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
