@@ -7,13 +7,14 @@ A record is written before the work starts, and replaced when the work finishes.
 # ruff: noqa: N818 - the public exception names have no "Error" suffix
 
 import json
-from collections.abc import Callable
+import sys
+from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, Protocol
 
-from kvraft_client.arguments import plain_bytes, plain_json
+from kvraft_client.arguments import NotRunError, plain_bytes, plain_json
 from kvraft_client.config import check_timeout
 from kvraft_client.errors import InvalidRequest, KeyReused, KvraftError, NotApplied
 from kvraft_client.fences import Fencing
@@ -26,6 +27,12 @@ MARKER_PREFIX = b"kvraft/once/"
 """Prefix of the keys that store the state of run-once jobs and idempotent calls. The full key is
 `kvraft/once/NAME/KEY`, with slashes in KEY escaped as `%2F`.
 """
+
+Names = dict[str, list[str]]
+"""The names of a call's arguments: the fields of each model by class name, and the function's
+parameters under `PARAMETERS`.
+"""
+PARAMETERS = ""
 
 
 def marker_of(name: bytes, key: bytes) -> bytes:
@@ -92,6 +99,10 @@ class RunRecord:
     caller: str = ""
     """The HTTP client that sent the request, for operators. Empty if the client is identified by a
     credential.
+    """
+    names: Names | None = field(default=None, hash=False)
+    """The parameters and model fields that the hashes cover, without their values. Releases up to
+    0.4.0 do not store them.
     """
 
     @property
@@ -162,20 +173,31 @@ class Digests(NamedTuple):
     decimals. A retry is accepted if either this hash or the `request` hash matches the first call.
     """
 
-    def check(self, marker: bytes, recorded: RunRecord) -> None:
-        """Raise KeyReused if this call has different arguments than the earlier call with the same
-        idempotency key.
-        """
+    def has_key_of(self, recorded: RunRecord) -> bool:
+        """Return whether the key's objects and the secrets are those of a recorded call."""
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
-        if recorded.fingerprint and self.fingerprint not in accepted:
-            raise KeyReused(
-                f"{marker!r}: this idempotency key was first used with another object or secret "
-                "that converts to the same text, or with an object that has changed since. Use the "
-                "object's ID as the idempotency key"
-            )
-        has_equal_arguments = self.arguments and self.arguments == recorded.arguments
-        if self.request != recorded.request and not has_equal_arguments:
-            raise KeyReused(f"{marker!r}: the key was already used for another request")
+        return not recorded.fingerprint or self.fingerprint in accepted
+
+    def matches(self, recorded: RunRecord) -> bool:
+        """Return whether these are the hashes of a recorded call."""
+        has_equal_arguments = bool(self.arguments) and self.arguments == recorded.arguments
+        return self.has_key_of(recorded) and (
+            self.request == recorded.request or has_equal_arguments
+        )
+
+
+class FunctionCall(Protocol):
+    """The arguments of one call of an idempotent function."""
+
+    names: Names
+
+    def final_fingerprint(self) -> str:
+        """Hash the objects in the idempotency key again, after the function may have modified
+        them. Return "" if the hash has not changed.
+        """
+
+    def earlier_digests(self, recorded: Names | None) -> Iterator[Digests]:
+        """Yield the hashes that the call may have had in the deployment that stored a record."""
 
 
 def new_record(
@@ -367,8 +389,8 @@ class JsonResults:
 class Plan:
     """The parameters of one idempotent call."""
 
-    name: str
-    key: str
+    name: str | bytes
+    key: str | bytes
     request: str
     """A hash of the call's arguments, or of the HTTP request."""
     harmless: tuple[type[BaseException], ...] = ()
@@ -383,12 +405,66 @@ class Plan:
     decimals.
     """
     results: JsonResults = field(default_factory=JsonResults)
-    final_fingerprint: Callable[[], str] = str
-    """A callback that hashes the objects in the idempotency key again. It is called after the
-    idempotent function has returned, because that function may modify the objects.
-    """
+    call: FunctionCall | None = None
+    """The arguments, if this is the call of a decorated function."""
     caller: str = ""
     """The HTTP client that sent the request, as operators see it."""
+
+    def allows_repeat(self, error: BaseException) -> bool:
+        """Return whether the next call may run the function again after this exception."""
+        raised = error, *_retried_errors(error)
+        return self.repeat or any(
+            isinstance(each, (NotRunError, *self.harmless)) for each in raised
+        )
+
+    def refusal(self, marker: bytes, recorded: RunRecord) -> KeyReused | None:
+        """Return the error for this call if it differs from the recorded call with its key."""
+        digests = Digests(self.request, self.fingerprint, self.arguments)
+        if digests.matches(recorded):
+            return None
+        changes = ""
+        if self.call is not None:
+            if any(each.matches(recorded) for each in self.call.earlier_digests(recorded.names)):
+                return None
+            changes = _changed_names(recorded.names or {}, self.call.names)
+        if digests.has_key_of(recorded):
+            why = "the key was already used for another request"
+        else:
+            why = (
+                "the key was first used with another object or secret that converts to the same "
+                "text, or with an object that has changed since"
+            )
+        name, key = (each.decode(errors="replace") for each in names_of(marker))
+        effect = "has succeeded" if recorded.state == "done" else "may have had an effect"
+        return KeyReused(
+            f"the call of {name!r} with the key {key!r} was refused, because {why}{changes}. The "
+            f"first call {effect}, so a retry with another key could do the work twice. Repeat the "
+            "first call's arguments, or check its outcome in your own data"
+        )
+
+
+def _changed_names(before: Names, now: Names) -> str:
+    """Describe the parameters and fields that only one of two calls has, for an error message."""
+    changes = []
+    for verb, first, second in ("added", now, before), ("removed", before, now):
+        found = [
+            name if owner == PARAMETERS else f"{owner}.{name}"
+            for owner, names in first.items()
+            for name in names
+            if name not in second.get(owner, names)
+        ]
+        if found:
+            changes.append(f"arguments {verb} since the first call: {', '.join(found)}")
+    return f" ({'; '.join(changes)})" if changes else ""
+
+
+def _retried_errors(error: BaseException) -> tuple[object, ...]:
+    """Return what a Celery task has passed to `self.retry(exc=...)`, if `error` is that retry."""
+    celery = sys.modules.get("celery.exceptions")
+    if celery is None or not isinstance(error, celery.Retry):
+        return ()
+    # `exc` holds only a substitute for an error that cannot be pickled. `args` has the original.
+    return error.exc, *error.args
 
 
 class Running(Fencing, Protocol):

@@ -6,6 +6,9 @@
 The middleware in the `asgi` and `wsgi` submodules does the same for HTTP requests with an
 `Idempotency-Key` header.
 
+Workers of version 0.4.0 can share keys with newer workers. If a deployment has added a parameter or
+a model field, they raise `KeyReused` for the calls that the new deployment has recorded.
+
 Workers of version 0.3.0 can share keys with newer workers, with these limitations:
 
 - Version 0.3.0 compares key objects only by their text.
@@ -34,8 +37,8 @@ from kvraft_client import shared
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.idempotency.fingerprints import changed_fingerprint, digests_of
 from kvraft_client.idempotency.results import AnnotatedResults
+from kvraft_client.idempotency.signatures import Call, warn_of_listed_fields
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
@@ -84,9 +87,15 @@ def idempotent(
     must equal those of the first call. The comparison ignores the order of a set and the trailing
     zeros of a `Decimal`, and compares secret fields by their hashes.
 
+    A retry still matches after the function has gained a parameter, or a pydantic model or
+    dataclass has gained a field, if the new parameter or field has its default value. To find that
+    out, the decorator may call a field's default factory. A changed default, or a removed parameter
+    or field, makes a different call.
+
     The key is converted to text. Strings, numbers, UUIDs, dates, enums, paths and IP addresses are
     compared by that text alone. If a key contains a set, wrap the set in `sorted()`. Otherwise its
-    text can differ between processes, and the decorator issues a `MisleadingUse` warning.
+    text can differ between processes, and the decorator issues a `MisleadingUse` warning. It also
+    warns if the text lists a model's fields, because a new field would change the key.
 
     A key can also be any other object. Because two different objects can have the same text, the
     decorator also compares the following:
@@ -107,9 +116,9 @@ def idempotent(
             a function that takes the same arguments and returns the key.
         ignore: Parameters to leave out when the arguments of two calls are compared.
         retry: Exception classes that mean that the call had no effect. After such an exception, the
-            next call runs the function again. With True, the next call does so after any exception
-            or crash. True is safe if the function makes all its changes through
-            `this_run().write(...)`.
+            next call runs the function again. Celery's `self.retry(exc=error)` counts as `error`.
+            With True, the next call runs the function after any exception or crash. True is safe if
+            the function makes all its changes through `this_run().write(...)`.
         wait: Seconds to wait for a running call with the same key. None waits without a limit.
         keep: Seconds to keep the result, at most a day. None keeps the result permanently.
         endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
@@ -125,7 +134,8 @@ def idempotent(
         The decorator. The errors below are raised by calls of the decorated function.
 
     Raises:
-        KeyReused: The key was used before with different arguments or a different key object.
+        KeyReused: The key was used before with different arguments or a different key object. The
+            earlier call may have had its effect, so do not retry with another key.
         StillRunning: Another call with this key did not finish within `wait` seconds.
         Unfinished: An earlier call with this key failed or crashed, and `retry` does not allow a
             repeat.
@@ -142,11 +152,10 @@ def idempotent(
 
         def plan(*given: Any, **named: Any) -> Plan:
             results.check()
-            found, parts, others = read(*given, **named)
-            request, fingerprint, arguments = digests_of(parts, others)
+            found, call = read(*given, **named)
+            request, fingerprint, arguments = call.digests
             options = harmless, retry is True, wait_s, keep_s
-            final = partial(changed_fingerprint, fingerprint, parts, others)
-            return Plan(store, found, request, *options, fingerprint, arguments, results, final)
+            return Plan(store, found, request, *options, fingerprint, arguments, results, call)
 
         return cast("Callable[Arguments, Result]", _wrapped(function, plan, endpoints))
 
@@ -239,20 +248,22 @@ class _Reader:
                     f"the variadic parameter {each!r} cannot be a key: pass a function as key="
                 )
 
-    def __call__(self, /, *given: Any, **named: Any) -> tuple[str, list[Any], dict[str, Any]]:
+    def __call__(self, /, *given: Any, **named: Any) -> tuple[str, Call]:
         bound = self._signature.bind(*given, **named)
         bound.apply_defaults()
         if self._make is not None:
             values = [self._make(*given, **named)]
             key = text_of("the key", values[0])
+            warn_of_listed_fields(key, [*values, *bound.arguments.values()])
         else:
             values = [bound.arguments[each] for each in self._keys]
             parts = [text_of(each, bound.arguments[each]) for each in self._keys]
             key = parts[0] if len(parts) == 1 else "/".join(map(_without_slash, parts))
+            warn_of_listed_fields(" ".join(parts), values)
         others = {
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
-        return key, values, others
+        return key, Call(values, others, self._signature.parameters)
 
 
 def _without_slash(part: str) -> str:

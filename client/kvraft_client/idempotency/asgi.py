@@ -28,7 +28,7 @@ from kvraft_client.idempotency.requests import (
     announced_size,
     check_size,
 )
-from kvraft_client.idempotency.responses import Response, refusal, replay
+from kvraft_client.idempotency.responses import Response, replay
 from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
 
 _LOG = logging.getLogger("kvraft_client")
@@ -198,7 +198,7 @@ class IdempotencyMiddleware:
                 raise  # re-raising makes the ASGI server abort the partly sent response
             return incomplete.report(request)
         except KvraftError as error:
-            if handler.task is not None or (refused := refusal(error)) is None:
+            if handler.task is not None or (refused := self._rules.refusal(request, error)) is None:
                 raise
             return refused
         return response or replay(stored, accepts_gzip=request.accepts_gzip)

@@ -7,13 +7,14 @@ Every process computes the same hashes.
 
 import json
 import sys
-from collections.abc import Iterable, Mapping
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
 from copy import copy
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
 from inspect import isroutine
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
@@ -39,7 +40,54 @@ references more objects probably includes unrelated state, such as a database cl
 """
 
 
-def fingerprint_of(*parts: object) -> str:
+class ModelReader:
+    """Reads the fields of pydantic models and dataclasses for hashing.
+
+    Args:
+        omitted: The fields to leave out, by the `id()` of their model.
+    """
+
+    def __init__(self, omitted: Mapping[int, Collection[str]] | None = None) -> None:
+        self._omitted = omitted or {}
+        self.models: dict[int, Any] = {}
+        """The models that were read, by `id()`."""
+
+    def read(self, model: Any, *, only_compared: bool = False) -> dict[str, Any]:
+        """Return a model's fields. `only_compared` skips the dataclass fields that `==` ignores."""
+        if not isinstance(model, type):
+            self.models[id(model)] = model
+        if is_model(model):
+            found = fields_of(model)
+        else:
+            names = (each.name for each in fields(model) if each.compare or not only_compared)
+            found = {name: getattr(model, name) for name in names}
+        for name in self._omitted.get(id(model), ()):
+            found.pop(name, None)
+        return found
+
+    def dump(self, model: Any) -> Any:
+        """Return a pydantic model as JSON data."""
+        if self._omitted and (excluded := self._excluded(model)):
+            return model.model_dump(mode="json", exclude=excluded)
+        return model.model_dump(mode="json")
+
+    def _excluded(self, value: Any) -> dict[Any, Any]:
+        """Return the omitted fields within a value, in the form of pydantic's `exclude` option."""
+        parts: Mapping[Any, Any] = {}
+        if is_model(value) and getattr(value, "__pydantic_root_model__", False):
+            return self._excluded(value.root)
+        if is_model(value) or is_dataclass(value.__class__):
+            parts = self.read(value)
+        elif isinstance(value, list | tuple | deque):
+            parts = dict(enumerate(value))
+        elif isinstance(value, Mapping):
+            # pydantic would apply the exclusions under "__all__" to every item.
+            parts = {name: each for name, each in value.items() if name != "__all__"}
+        nested = {name: found for name, each in parts.items() if (found := self._excluded(each))}
+        return nested | dict.fromkeys(self._omitted.get(id(value), ()), True)
+
+
+def fingerprint_of(*parts: object, reader: ModelReader | None = None) -> str:
     """Return a hash of the objects in an idempotency key, or "" if the key has only simple values
     such as strings and numbers.
 
@@ -55,7 +103,7 @@ def fingerprint_of(*parts: object) -> str:
     for position, part in enumerate(parts):
         if _is_plain(part):
             continue
-        content = _KeyContent()
+        content = _KeyContent(reader or ModelReader())
         try:
             found[position] = content.of(part)
         except (TypeError, RecursionError) as error:
@@ -67,7 +115,8 @@ def fingerprint_of(*parts: object) -> str:
             warn(
                 "the call may run twice, because its idempotency key contains a set. The items of "
                 "a set can print in a different order in each process, which changes the key. "
-                "Convert the set with sorted()"
+                "Convert the set with sorted(). A new key does not find the earlier calls, so "
+                "deploy that change while none of them can be retried"
             )
     return _digest(found) if found else ""
 
@@ -102,7 +151,8 @@ def fields_of(model: Any) -> dict[str, Any]:
 class _Content:
     """Converts a value to JSON data that is the same for equal values."""
 
-    def __init__(self) -> None:
+    def __init__(self, reader: ModelReader) -> None:
+        self._reader = reader
         self.secrets: list[str] = []
         """The digests of the secrets, such as `SecretStr` objects, that the value contains."""
         self.sets: list[set[object] | frozenset[object]] = []
@@ -154,10 +204,8 @@ class _Content:
         return [value.__class__.__name__, self.of(self._state_of(value))]
 
     def _state_of(self, value: Any) -> object:
-        if is_model(value):
-            return fields_of(value)
-        if is_dataclass(value.__class__):
-            return {each.name: getattr(value, each.name) for each in fields(value)}
+        if is_model(value) or is_dataclass(value.__class__):
+            return self._reader.read(value)
         if isinstance(value, type) or isroutine(value):
             return getattr(value, "__qualname__", None)
         self._objects += 1
@@ -196,9 +244,9 @@ class _KeyContent(_Content):
             attributes = getattr(value, "__dict__", {}).values()
             return [own_id, *(each for each in attributes if is_secret(each) or _row_of(each))]
         if is_model(value):
-            return [fields_of(value), value.__pydantic_private__]
+            return [self._reader.read(value), value.__pydantic_private__]
         if is_dataclass(value.__class__):
-            return {each.name: getattr(value, each.name) for each in fields(value) if each.compare}
+            return self._reader.read(value, only_compared=True)
         return super()._state_of(value)
 
 
@@ -268,13 +316,14 @@ def _sqlalchemy_row(value: Any) -> _Row | None:
 # -- Arguments
 
 
-def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
+def digests_of(key: Iterable[object], arguments: dict[str, Any], reader: ModelReader) -> Digests:
     """Return the digests of a call's idempotency key and of its other arguments.
 
     Raises InvalidRequest if an object in the key cannot be read, and TypeError if another argument
     cannot be converted to JSON.
     """
-    request, objects, content = fingerprint(arguments), fingerprint_of(*key), _Content()
+    request, objects = fingerprint(arguments, reader), fingerprint_of(*key, reader=reader)
+    content = _Content(reader)
     try:
         values = content.of(arguments)
     except (TypeError, RecursionError):  # some pydantic fields cannot be inspected
@@ -287,32 +336,30 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
     return Digests(request, objects, _digest(values) if can_print_differently else "")
 
 
-def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str, Any]) -> str:
-    """Hash the idempotency key's objects again after the idempotent function has run.
+def is_same_value(first: object, second: object) -> bool:
+    """Return whether two values count as the same argument. Unlike `==`, this tells 1 from True.
 
-    The function may have modified these objects, and a retry that passes the modified objects must
-    still match. Return "" if the hash has not changed.
+    Raises TypeError if an object cannot be read.
     """
-    if not initial:
-        return ""
-    try:
-        final = digests_of(key, arguments).fingerprint
-    except Exception:  # noqa: BLE001 - an unreadable object must not fail a completed run
-        return ""
-    return "" if final == initial else final
+    # An enum that is a string or an integer reaches a task as its value.
+    pair = (
+        each.value if isinstance(each, Enum) and isinstance(each, str | int) else each
+        for each in (first, second)
+    )
+    return first is second or len({_digest(_Content(ModelReader()).of(each)) for each in pair}) == 1
 
 
-def fingerprint(arguments: dict[str, Any]) -> str:
+def fingerprint(arguments: dict[str, Any], reader: ModelReader) -> str:
     """Return a hash of a call's arguments, to detect an idempotency key that is reused with
     different arguments.
 
     The algorithm must never change, because release 0.3.0 computes the same hash. Raises TypeError
     if an argument cannot be converted to JSON.
     """
-    found = sha256()
+    found, plain = sha256(), partial(_plain, reader)
     for name, value in sorted(arguments.items()):
         try:
-            text = json.dumps(value, default=_plain, sort_keys=True)
+            text = json.dumps(value, default=plain, sort_keys=True)
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(
                 f"the argument {name!r} cannot be compared between calls that use the same "
@@ -323,7 +370,7 @@ def fingerprint(arguments: dict[str, Any]) -> str:
     return found.hexdigest()[:32]
 
 
-def _plain(value: object) -> Any:
+def _plain(reader: ModelReader, value: object) -> Any:
     """Convert a value that `json.dumps` cannot serialize; used as its `default` hook."""
     if isinstance(value, _WITH_TEXT):
         return str(value)
@@ -332,8 +379,9 @@ def _plain(value: object) -> Any:
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, set | frozenset):
-        return sorted(json.dumps(each, default=_plain, sort_keys=True) for each in value)
+        plain = partial(_plain, reader)
+        return sorted(json.dumps(each, default=plain, sort_keys=True) for each in value)
     if is_dataclass(value):
-        return {each.name: getattr(value, each.name) for each in fields(value)}
-    dump = getattr(value, "model_dump", None)  # a pydantic model
-    return dump(mode="json") if callable(dump) else plain_json(value)
+        return reader.read(value)
+    is_pydantic = callable(getattr(value, "model_dump", None))
+    return reader.dump(value) if is_pydantic else plain_json(value)

@@ -7,14 +7,18 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 from http import HTTPStatus
+from math import inf
 from secrets import token_hex
+from threading import Lock
+from time import monotonic
 from typing import Any
+from urllib.parse import quote
 
 from kvraft_client.arguments import as_switch
-from kvraft_client.errors import InvalidRequest
+from kvraft_client.errors import InvalidRequest, KvraftError, PermissionDenied
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.idempotency.fingerprints import fingerprint_of
-from kvraft_client.idempotency.responses import Response, problem, stored_form
+from kvraft_client.idempotency.responses import Response, problem, refusal, stored_form
 from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_MIN_S, Plan, Unkept, as_keep, text_of
 from kvraft_client.requests import as_wait_s
 
@@ -25,6 +29,10 @@ BODY_MAX_BYTES = 16 << 20
 """Maximum size of a request body, which is read into memory before the handler starts."""
 NAME_MAX = 400
 """Maximum bytes of the HTTP method and path in a stored response's key. A longer path is hashed."""
+DENIALS_MAX = 10
+"""Maximum number of paths whose missing grant is logged in one `DENIALS_INTERVAL_S`."""
+DENIALS_INTERVAL_S = 60.0
+"""Seconds after which a path's missing grant is logged again."""
 SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
 """The default HTTP statuses that mean that a request had no effect and can be retried."""
@@ -136,6 +144,38 @@ def check_size(size: int, *, announced: int | None) -> None:
         raise IncompleteRequest
 
 
+def run_name(method: str, path: str) -> str:
+    """Return the name under which the requests with a method and a path are stored."""
+    name = f"{method} {path}"
+    if len(name.encode()) > NAME_MAX:
+        return f"{method} {sha256(path.encode()).hexdigest()}"
+    return name
+
+
+class _DenialLog:
+    """Logs missing grants at a bounded rate, because any HTTP client can invent new paths."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._since = -inf
+        self._logged: set[str] = set()
+
+    def report(self, request: Request, error: PermissionDenied) -> None:
+        route = f"{quote(request.method)} {quote(request.path)}"
+        with self._lock:
+            if monotonic() - self._since >= DENIALS_INTERVAL_S:
+                self._since, self._logged = monotonic(), set()
+            if route in self._logged or len(self._logged) >= DENIALS_MAX:
+                return
+            self._logged.add(route)
+        _LOG.warning(
+            "a request was refused with status 403: %s. If the application serves this path, run: "
+            "kvraft role grant ROLE --middleware '%.1000s'",
+            error,
+            route,
+        )
+
+
 class Rules:
     """The idempotency middleware's options and request handling, shared by ASGI and WSGI."""
 
@@ -157,6 +197,7 @@ class Rules:
         self._omitted = frozenset(name.lower() for name in omitted)
         self._wait, self._keep = as_wait_s(wait), as_keep(keep)
         self._has_warned = False
+        self._denials = _DenialLog()
 
     def covers(self, native: object, method: str, *, has_key: bool) -> bool:
         """Return whether the middleware handles a request, instead of passing it through."""
@@ -174,9 +215,7 @@ class Rules:
         The key is derived from the caller, method, path and `Idempotency-Key`. The derivation must
         never change, because all releases must find the same stored responses.
         """
-        name = f"{request.method} {request.path}"
-        if len(name.encode()) > NAME_MAX:
-            name = f"{request.method} {sha256(request.path.encode()).hexdigest()}"
+        name = run_name(request.method, request.path)
         if not request.has_key and not self._requires_key(request.native):
             # Give a request without an Idempotency-Key a random key, so that its handler can still
             # write to the store through `this_run()`.
@@ -228,6 +267,14 @@ class Rules:
                     self._caller,
                 )
             raise
+
+    def refusal(self, request: Request, error: KvraftError) -> Response | None:
+        """Return the response for an error that prevented the handler from starting, or None if the
+        error is unexpected.
+        """
+        if isinstance(error, PermissionDenied):
+            self._denials.report(request, error)
+        return refusal(error)
 
     def result(self, request: Request, response: Response, size: int) -> object:
         """Convert an HTTP response to the value that is stored and replayed to retries.

@@ -11,7 +11,14 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any
 
-from kvraft_client.errors import Exhausted, InvalidRequest, KeyReused, KvraftError, Unavailable
+from kvraft_client.errors import (
+    Exhausted,
+    InvalidRequest,
+    KeyReused,
+    KvraftError,
+    PermissionDenied,
+    Unavailable,
+)
 from kvraft_client.marks import ANSWER_MAX_BYTES, AnswerNotKept, StillRunning, Unfinished, Unkept
 
 _JSON = (("Content-Type", "application/json"),)
@@ -121,7 +128,14 @@ def refusal(error: KvraftError) -> Response | None:
     """
     match error:
         case KeyReused():
-            status, detail = 422, "this Idempotency-Key was used for another request: use a new key"
+            status = 422
+            detail = (
+                "this Idempotency-Key was used for another request, which may have had an effect: "
+                "to get its response, send that request again unchanged"
+            )
+        case PermissionDenied():
+            status = 403
+            detail = "the request was not processed: the server does not allow this method and path"
         case InvalidRequest():
             status, detail = 400, str(error)
         case StillRunning():

@@ -27,7 +27,7 @@ from kvraft_client.idempotency.requests import (
     announced_size,
     check_size,
 )
-from kvraft_client.idempotency.responses import Response, refusal, replay
+from kvraft_client.idempotency.responses import Response, replay
 from kvraft_client.marks import KEEP_S
 
 Environment = dict[str, Any]
@@ -134,7 +134,7 @@ class IdempotencyMiddleware:
         except IncompleteResponse as incomplete:
             return incomplete.report(request)
         except KvraftError as error:
-            if has_started or (refused := refusal(error)) is None:
+            if has_started or (refused := self._rules.refusal(request, error)) is None:
                 raise
             return refused
         return response or replay(stored, accepts_gzip=request.accepts_gzip)

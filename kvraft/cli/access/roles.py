@@ -1,9 +1,11 @@
 """`kvraft role set|list|grant|revoke|remove`."""
 
+from collections.abc import Callable
 from typing import Annotated, Any
 
 import typer
 
+from kvraft.cli.access import integrations
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
@@ -13,18 +15,60 @@ from kvraft_client.access import RANGED_VERBS, Grant, Role
 app = Commands(name="role", help="Manage roles: named sets of rights to keys and locks.")
 
 Name = Annotated[str, typer.Argument(help="The role's name.", metavar="NAME")]
-Grants = Annotated[
-    list[str],
-    typer.Argument(
-        help="Verbs and their target in one argument, such as 'read,write item/'. See `kvraft role "
-        "set --help`.",
-        metavar="GRANT",
+_GRANTS = typer.Argument(
+    help="Verbs and their target in one argument, such as 'read,write item/'. See `kvraft role set "
+    "--help`.",
+    metavar="GRANT",
+)
+Grants = Annotated[list[str] | None, _GRANTS]
+
+
+def _names_option(flag: str, text: str, metavar: str = "NAME") -> Any:
+    return typer.Option(flag, help=f"{text} Repeatable.", metavar=metavar)
+
+
+Middleware = Annotated[
+    list[str] | None,
+    _names_option(
+        "--middleware",
+        "The grants of the Idempotency-Key middleware for a method and a path, such as 'POST "
+        "/orders'. Unless the path ends in /, they include the paths below it.",
+        "ROUTE",
     ),
+]
+Idempotent = Annotated[
+    list[str] | None, _names_option("--idempotent", "The grants of @idempotent(NAME).")
+]
+Once = Annotated[list[str] | None, _names_option("--once", "The grants of kv.once(NAME).")]
+Election = Annotated[
+    list[str] | None, _names_option("--election", "The grants of kv.election(NAME).")
+]
+CeleryBeat = Annotated[
+    list[str] | None,
+    _names_option(
+        "--celery-beat",
+        "The grants of Celery beat. NAME is kvraft_schedule_name, or else the application's name.",
+    ),
+]
+Apscheduler = Annotated[
+    list[str] | None,
+    _names_option("--apscheduler", "The grants of APScheduler's OnceExecutor(NAME)."),
 ]
 
 
 @app.client_command("set", "kvraft role set billing 'read,write item/' 'lock jobs/billing/'")
-def set_role(settings: Settings, name: Name, grants: Grants) -> None:
+def set_role(
+    settings: Settings,
+    name: Name,
+    grants: Grants = None,
+    *,
+    middleware: Middleware = None,
+    idempotent: Idempotent = None,
+    once: Once = None,
+    election: Election = None,
+    celery_beat: CeleryBeat = None,
+    apscheduler: Apscheduler = None,
+) -> None:
     """Create a role, or replace all of its grants.
 
     The verbs are `read` and `write` for keys, `lock` for lock names, and `see` for names in
@@ -34,8 +78,10 @@ def set_role(settings: Settings, name: Name, grants: Grants) -> None:
     A target that ends in / or * is a prefix, so * alone is everything. Any other word is one key or
     lock name. The explicit forms are `key K`, `prefix P`, and `from START to END`, which excludes
     END.
+
+    The options, such as --idempotent, add all grants that one of the Python integrations needs.
     """
-    parsed = _parsed(grants)
+    parsed = _gathered(grants, middleware, idempotent, once, election, celery_beat, apscheduler)
     with settings.client() as kv:
         kv.access.set_role(name, parsed)
     _print_change(settings, f"role {name} set to", "set", parsed)
@@ -62,21 +108,35 @@ def list_roles(
 
 
 @app.client_command("grant", "kvraft role grant billing 'read price/'")
-def grant(settings: Settings, name: Name, grants: Grants) -> None:
-    """Add grants to a role."""
-    parsed = _parsed(grants)
+def grant(
+    settings: Settings,
+    name: Name,
+    grants: Grants = None,
+    *,
+    middleware: Middleware = None,
+    idempotent: Idempotent = None,
+    once: Once = None,
+    election: Election = None,
+    celery_beat: CeleryBeat = None,
+    apscheduler: Apscheduler = None,
+) -> None:
+    """Add grants to a role.
+
+    The options, such as --idempotent, add all grants that one of the Python integrations needs.
+    """
+    parsed = _gathered(grants, middleware, idempotent, once, election, celery_beat, apscheduler)
     with settings.client() as kv:
         kv.access.update_role(name, grant=parsed)
     _print_change(settings, f"role {name} has gained", "granted", parsed)
 
 
 @app.client_command("revoke", "kvraft role revoke billing 'read price/'")
-def revoke(settings: Settings, name: Name, grants: Grants) -> None:
+def revoke(settings: Settings, name: Name, grants: Annotated[list[str], _GRANTS]) -> None:
     """Remove grants from a role. Watches that lose their right end at once.
 
     Give each grant as `kvraft role list` shows it. To narrow a grant, use `kvraft role set`.
     """
-    parsed = _parsed(grants)
+    parsed = [each for text in grants for each in Grant.parse(text)]
     with settings.client() as kv:
         kv.access.update_role(name, revoke=parsed)
     _print_change(settings, f"role {name} has lost", "revoked", parsed)
@@ -104,8 +164,22 @@ def role_json(role: Role) -> dict[str, Any]:
     return {"name": role.name, "grants": grants, "built_in": role.built_in}
 
 
-def _parsed(texts: list[str]) -> list[Grant]:
-    return [each for text in texts for each in Grant.parse(text)]
+def _gathered(*given: list[str] | None) -> list[Grant]:
+    """Return the grants for a command's arguments and options, given in their declared order."""
+    expansions: tuple[Callable[[str], list[Grant]], ...] = (
+        Grant.parse,
+        integrations.of_middleware,
+        integrations.of_idempotent,
+        integrations.of_once,
+        integrations.of_election,
+        integrations.of_celery_beat,
+        integrations.of_apscheduler,
+    )
+    pairs = zip(expansions, given, strict=True)
+    found = [each for expand, texts in pairs for text in texts or () for each in expand(text)]
+    if not found:
+        raise typer.BadParameter("give a GRANT, or an option such as --idempotent NAME")
+    return list(dict.fromkeys(found))
 
 
 def _print_change(settings: Settings, start: str, done: str, grants: list[Grant]) -> None:

@@ -67,6 +67,7 @@ class Pair(NamedTuple):
 
 class Login(BaseModel):
     password: SecretStr
+    __str__ = Named.__repr__
 
 
 class Session(BaseModel):
@@ -129,7 +130,7 @@ def record(kv):
 def test_a_plain_key_and_its_text_are_one_key(charge, kv, key):
     assert [charge(key), charge(str(key)), charge(str(key).encode())] == [1, 1, 1]
     assert kv.get(f"kvraft/once/charge/{key}") is not None
-    assert record(kv).keys() == {"state", "token", "lock", "by", "at", "request", "answer"}
+    assert record(kv).keys() == {"state", "token", "lock", "by", "at", "request", "names", "answer"}
 
 
 OBJECTS = {

@@ -1,17 +1,21 @@
-"""The examples of docs/idempotency.md, run as they stand."""
+"""The examples of docs/idempotency.md, run as they stand.
+
+The examples with a database are in tests/frameworks/test_idempotency_transactions.py.
+"""
 
 import re
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from celery import Celery
 from command_line import kvraft
 from flask import Flask
 
 from kvraft_client.idempotency import Unfinished, idempotent
 
 PAGE = (Path(__file__).parents[3] / "docs/idempotency.md").read_text()
-CHARGE, FEE, SHIP, LISTED, RESERVE = re.findall(
+CHARGE, FEE, SHIP, LISTED, MAIL, _SQLALCHEMY, _DJANGO, RESERVE = re.findall(
     r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL
 )
 
@@ -57,6 +61,18 @@ def test_it_stands_below_the_decorator_of_a_framework(node):
     for path in "/below/a", "/below/a", "/above/b", "/above/b":
         assert app.test_client().post(path).text == path[-1]
     assert paid == ["a", "b", "b"]
+
+
+def test_a_celery_task_that_retries(node):
+    def send(order):
+        attempts.append(order)
+        if len(attempts) == 1:
+            raise ConnectionRefusedError
+        return "sent"
+
+    attempts, app = [], Celery("shop", broker="memory://", set_as_current=False)
+    mail = run(MAIL, node, app=app, mail_server=SimpleNamespace(send=send), __name__="shop")["mail"]
+    assert ([mail.apply(["17"]).result for _ in range(2)], attempts) == (["sent"] * 2, ["17"] * 2)
 
 
 def test_changes_in_the_store(node, kv):

@@ -1,20 +1,23 @@
-"""Each integration works with exactly the grants that its refusal names, and with none fewer."""
+"""Each integration works with exactly the grants that its refusal names, and with none fewer.
 
-import asyncio
-import gc
+`kvraft role set` and `kvraft role grant` derive the same grants from the integration's name.
+"""
+
 import re
 import shlex
 import threading
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from io import BytesIO
 from itertools import count
 
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
+from command_line import kvraft
 from waiting import until
+from web_apps import Asgi, Wsgi
 
 from kvraft_client import PermissionDenied, recipes, shared
-from kvraft_client.idempotency import asgi, idempotent, wsgi
+from kvraft_client.idempotency import asgi, idempotent, requests, wsgi
 from kvraft_client.settings import Settings
 
 KEYS = count()
@@ -29,6 +32,19 @@ def node(closed_node, monkeypatch):  # noqa: F811 - the fixture
 
 def named_grants(text):
     return shlex.split(re.search(r'needs the grants ((?:"[^"]+" ?)+)', text)[1])
+
+
+def role(node, words):
+    """Run `kvraft role` as the administrator."""
+    return kvraft("role", *shlex.split(words), KVRAFT_TOKEN=node.admin_token)
+
+
+def granted(node, options):
+    """Give the application's role only the grants for some options, and return those grants."""
+    done = role(node, f"set app {options}")
+    assert done.exit_code == 0, done.output
+    (found,) = (each for each in node.admin.access.roles() if each.name == "app")
+    return sorted(map(str, found.grants))
 
 
 def client_log(caplog):
@@ -50,65 +66,150 @@ def once():
     assert ran == [True, False]
 
 
-def wsgi_request():
-    def app(_environ, start_response):
-        start_response("201 Created", [])
-        return [b"made"]
-
-    environ = {
-        "REQUEST_METHOD": "POST",
-        "PATH_INFO": "/orders",
-        "HTTP_IDEMPOTENCY_KEY": str(next(KEYS)),
-        "wsgi.input": BytesIO(),
-    }
-    assert b"".join(wsgi.IdempotencyMiddleware(app, caller=None)(environ, lambda *_: 0)) == b"made"
-
-
-def asgi_request():
-    sent, inbox = [], asyncio.Queue()
-    inbox.put_nowait({"type": "http.request"})
-
-    async def app(_scope, _receive, send):
-        await send({"type": "http.response.start", "status": 201, "headers": []})
-        await send({"type": "http.response.body", "body": b"made"})
-
-    async def keep(message):
-        sent.append(message)
-
-    headers = [(b"idempotency-key", b"%d" % next(KEYS))]
-    scope = {"type": "http", "method": "POST", "path": "/orders", "headers": headers}
-    asyncio.run(asgi.IdempotencyMiddleware(app, caller=None)(scope, inbox.get, keep))
-    assert sent[0]["status"] == 201
-
-
 def records(prefix):
     return [f"read {prefix}", f"write {prefix}"]
 
 
 @pytest.mark.parametrize(
-    ("use", "grants"),
+    ("use", "options", "grants"),
     [
-        (decorated, ["lock kvraft/runs/*", *records("kvraft/once/charge/*")]),
-        (once, ["lock report", *records("kvraft/once/report/*")]),
-        (wsgi_request, ["lock kvraft/runs/*", *records("'kvraft/once/POST /orders/'*")]),
-        (asgi_request, ["lock kvraft/runs/*", *records("'kvraft/once/POST /orders/'*")]),
+        (
+            decorated,
+            "--idempotent charge",
+            ["lock kvraft/runs/*", *records("kvraft/once/charge/*")],
+        ),
+        (once, "--once report", ["lock report", *records("kvraft/once/report/*")]),
     ],
 )
-def test_a_call_needs_exactly_the_grants_that_its_refusal_names(node, use, grants):
+def test_a_call_needs_exactly_the_grants_that_its_refusal_names(node, use, options, grants):
     for lacking in grants:
         node.admin.access.set_role("app", [each for each in grants if each != lacking])
         with pytest.raises(PermissionDenied) as caught:
             use()
         assert named_grants(str(caught.value)) == grants
         shared.close()
-    del caught
-    gc.collect()  # asyncio reports the tasks of closed loops now, and not during a later test
 
-    node.admin.access.set_role("app", grants)
+    assert granted(node, options) == grants
     before = node.refusals()
     use()
     shared.close()
     assert node.refusals() == before
+
+
+@pytest.fixture(params=["asgi", "wsgi"])
+def post(request, node):
+    """Sends a request through the middleware, and returns the response's status."""
+
+    async def asgi_app(_scope, _receive, send):
+        handled.append(True)
+        await send({"type": "http.response.start", "status": 201, "headers": []})
+        await send({"type": "http.response.body", "body": b"made"})
+
+    def wsgi_app(_environ, start_response):
+        handled.append(True)
+        start_response("201 Created", [])
+        return [b"made"]
+
+    def send(path):
+        handled.clear()
+        status, _, body = web.request(path, Idempotency_Key=str(next(KEYS)))
+        assert len(handled) == (status == 201)
+        assert b"kvraft" not in body
+        return status
+
+    handled = []
+    if request.param == "asgi":
+        web = Asgi(asgi.IdempotencyMiddleware(asgi_app, caller=None))
+    else:
+        web = Wsgi(wsgi.IdempotencyMiddleware(wsgi_app, caller=None))
+    with closing(web):
+        yield send
+
+
+def test_the_middleware_needs_exactly_the_grants_in_its_warning(node, post, caplog):
+    grants = ["lock kvraft/runs/*", *records("'kvraft/once/POST /orders/'*")]
+    for lacking in grants:
+        node.admin.access.set_role("app", [each for each in grants if each != lacking])
+        assert post("/orders") == 403
+    assert (
+        named_grants(client_log(caplog)) == granted(node, "--middleware 'POST /orders'") == grants
+    )
+    before = node.refusals()
+    assert (post("/orders"), node.refusals()) == (201, before)
+
+
+@pytest.mark.parametrize(
+    ("route", "allowed", "refused"),
+    [
+        ("post /orders", ["/orders", "/orders/7"], ["/typo", "/order", "/orders-old"]),
+        ("POST /orders/", ["/orders/"], ["/orders", "/orders/7"]),
+        ("POST /orders/*", ["/orders/", "/orders/7/pay"], ["/orders-old"]),
+        ("POST /", [], ["/orders"]),
+        ("PUT /orders", [], ["/orders"]),
+        ("POST /café", ["/café"], ["/cafe"]),
+        ("POST /a%20b:cancel", ["/a b:cancel"], ["/a"]),
+        (f"POST /{'long' * 120}", [f"/{'long' * 120}"], [f"/{'long' * 121}"]),
+    ],
+    ids=lambda each: each[:20] if isinstance(each, str) else "",
+)
+def test_the_middleware_serves_only_the_granted_paths(node, post, route, allowed, refused):
+    granted(node, f"--middleware '{route}'")
+    assert list(map(post, allowed + refused)) == [201] * len(allowed) + [403] * len(refused)
+
+
+@pytest.mark.parametrize("path", ["/refunds", "/it's/é/*", "/a/{b}/\x1b"])
+def test_the_logged_command_grants_only_the_refused_path(node, post, caplog, path):
+    assert post(path) == 403
+    assert client_log(caplog).isprintable()
+    words = client_log(caplog).partition("run: kvraft role ")[2].replace("ROLE", "app")
+    assert role(node, words).exit_code == 0
+    assert (post(path), post(path.rpartition("/")[0] + "/other")) == (201, 403)
+
+
+def test_missing_grants_are_logged_at_a_bounded_rate(node, post, caplog, monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(requests, "monotonic", lambda: now)
+    granted(node, "--middleware 'POST /orders'")
+    assert {post(f"/typo{number // 2}") for number in range(3 * requests.DENIALS_MAX)} == {403}
+    logged = re.findall(r"--middleware 'POST /typo(\d+)'", client_log(caplog))
+    assert logged == list(map(str, range(requests.DENIALS_MAX)))
+
+    now += requests.DENIALS_INTERVAL_S
+    assert post("/refunds") == 403
+    assert client_log(caplog).endswith("--middleware 'POST /refunds'")
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("", "--idempotent NAME"),
+        ("--middleware /orders", "for example 'POST /orders'"),
+        ("--middleware POST", "for example 'POST /orders'"),
+        ("--middleware 'POST /orders?id=1'", "without a query"),
+        ("--middleware 'GET /orders'", "ignores GET requests"),
+        ("--middleware 'POST /orders/{id}/pay'", "write 'POST /orders/*'"),
+        ("--middleware 'POST /orders/<int:id>/'", "write 'POST /orders/*'"),
+        ("--middleware 'POST /orders/:id'", "write 'POST /orders/*'"),
+        ("--middleware 'POST /a/*/b'", "write 'POST /a/*'"),
+        ("--idempotent ''", "empty"),
+        ("--celery-beat ''", "empty"),
+    ],
+)
+def test_a_mistaken_option_is_refused_and_changes_nothing(node, options, advice):
+    node.admin.access.set_role("app", "read a/")
+    before = node.admin.access.roles()
+    done = role(node, f"set app {options}")
+    assert done.exit_code != 0
+    assert advice in " ".join(f"{done.output} {done.exception}".split())
+    assert node.admin.access.roles() == before
+
+
+def test_options_repeat_and_combine_with_grants(node):
+    before = granted(node, "'read a/' --idempotent x --idempotent y")
+    assert role(node, "grant app --idempotent z").exit_code == 0
+    (found,) = (each for each in node.admin.access.roles() if each.name == "app")
+    assert sorted(map(str, found.grants)) == sorted([*before, *records("kvraft/once/z/*")])
+    assert {"read a/*", *records("kvraft/once/x/*"), *records("kvraft/once/y/*")} < set(before)
 
 
 @pytest.mark.slow
@@ -124,7 +225,7 @@ def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
     try:
         until(lambda: "needs the grants" in client_log(caplog))
         assert not ran.is_set()
-        node.admin.access.set_role("app", named_grants(client_log(caplog)))
+        assert granted(node, "--apscheduler shop") == sorted(named_grants(client_log(caplog)))
         assert ran.wait(60)
     finally:
         scheduler.shutdown()
@@ -141,7 +242,7 @@ def test_celery_beat_sends_once_it_has_the_grants_in_its_warning(node, caplog):
     app.now = lambda: now
     app.conf.update(beat_schedule={"poll": {"task": "poll", "schedule": 60.0}}, result_expires=None)
     beat = Scheduler(app)
-    node.admin.access.set_role("app", named_grants(client_log(caplog)))
+    assert granted(node, "--celery-beat shop") == sorted(named_grants(client_log(caplog)))
     before = node.refusals()
     beat.tick()
     now += timedelta(seconds=61)
@@ -169,7 +270,8 @@ def test_an_election_needs_its_lock_and_its_key(node):
 
     with pytest.raises(PermissionDenied, match="write on 'kvraft/leader/boss'"):
         election.campaign()
-    node.admin.access.update_role("app", grant="read,write kvraft/leader/boss")
+    key = "kvraft/leader/boss"
+    assert granted(node, "--election boss") == ["lock boss", f"read {key}", f"write {key}"]
     with election:
         assert election.leader().candidate == "me"
 

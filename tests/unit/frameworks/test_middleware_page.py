@@ -1,6 +1,7 @@
 """The examples of docs/middleware.md, run as they stand."""
 
 import re
+import shlex
 import sys
 from contextlib import closing, suppress
 from inspect import signature
@@ -8,6 +9,8 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from access_node import closed_node, open_node  # noqa: F401 - fixtures
+from command_line import kvraft
 from django.test import override_settings
 from waiting import until
 from web_apps import Asgi, Wsgi, route_django
@@ -17,8 +20,9 @@ from kvraft_client import Client, OutcomeUnknown
 from kvraft_client.idempotency import asgi, wsgi
 
 PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
-FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = re.findall(
-    r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL
+EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
+FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, CORS, FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = (
+    EXAMPLES
 )
 ANN = {"Idempotency_Key": "k", "X_Api_Key": "ann"}
 
@@ -91,6 +95,28 @@ def test_changes_are_committed_with_the_response(node, kv):
             found = web.request(f"/orders/{order}", query="item=hat", **headers)
             assert found[::2] == (200, b'"reserved"')
     assert [kv.get(key) for key in ("stock/hat", "orders/1", "orders/2")] == ["1", "hat", "hat"]
+
+
+def test_the_middlewares_own_responses_have_cors_headers(node):
+    app, origin = run(CORS).app, "https://shop.example"
+    app.post("/pay")(lambda: "paid")
+    with closing(Asgi(app)) as web:
+        found = [web.request("/pay", body, Origin=origin, **ANN) for body in (b"a", b"a", b"b")]
+    assert [status for status, _, _ in found] == [200, 200, 422]
+    assert [headers["access-control-allow-origin"] for _, headers, _ in found] == [origin] * 3
+    assert b"new key" not in found[2][2]
+
+
+def test_the_grant_command(closed_node, monkeypatch):  # noqa: F811 - the fixture
+    monkeypatch.setenv("KVRAFT_TOKEN", closed_node.user("web"))
+    (command,) = re.findall(r"^kvraft (role .*)", PAGE, flags=re.MULTILINE)
+    assert kvraft(*shlex.split(command), KVRAFT_TOKEN=closed_node.admin_token).exit_code == 0
+    app = run(FASTAPI).app
+    app.api_route("/{path:path}", methods=["POST", "PUT"])(lambda path: path)
+    routes = ("POST", "/orders"), ("PUT", "/wallets/7/limit"), ("POST", "/wallets/7/limit")
+    with closing(Asgi(app)) as web:
+        found = [web.request(path, method=method, **ANN)[0] for method, path in routes]
+    assert found == [200, 200, 403]
 
 
 @pytest.mark.parametrize("module", [asgi, wsgi])

@@ -1,0 +1,87 @@
+"""The grants that each Python integration needs, from the name that the application gives it."""
+
+import re
+from urllib.parse import unquote
+
+from kvraft_client._async.elections import LEADER_PREFIX
+from kvraft_client.access import Grant
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.fences import as_lock_name
+from kvraft_client.idempotency.requests import SAFE, run_name
+from kvraft_client.marks import MARKER_PREFIX, marker_of
+from kvraft_client.needed_grants import RUNS_LOCKS, of_marker, of_records
+from kvraft_client.schedules import Schedule
+
+_ROUTE = re.compile(r"\s*([A-Za-z-]+)\s+(/.*?)\s*", re.DOTALL)
+_PATTERN = re.compile(r"[{<*]|(?<=/):")
+"""Matches the start of a parameter or wildcard in the routes of the usual web frameworks."""
+
+
+def of_middleware(route: str) -> list[Grant]:
+    """Return the middleware's grants for a route such as `POST /orders` or `POST /orders/*`.
+
+    The records of `/orders/7` lie among those of `/orders`, so no grant can separate them.
+    """
+    found = _ROUTE.fullmatch(route)
+    if found is None or re.search("[?#]", route):
+        raise InvalidRequest(
+            f"cannot parse the route {route!r}: write a method and a path without a query as one "
+            "quoted argument, for example 'POST /orders'"
+        )
+    method, path = found[1].upper(), found[2]
+    if method in SAFE:
+        raise InvalidRequest(f"the middleware ignores {method} requests: leave out {route!r}")
+    is_prefix = path.endswith("/*")
+    path = path.removesuffix("*") if is_prefix else path
+    if pattern := _PATTERN.search(path):
+        parent = path[: path.rindex("/", 0, pattern.start())]
+        raise InvalidRequest(
+            f"cannot grant the route {route!r}, because a grant cannot match a part of a path: "
+            f"write '{method} {parent}/*' to allow every path below {parent}/"
+        )
+    # ASGI servers decode a path as UTF-8, and WSGI servers as Latin-1.
+    raw = unquote(path, errors="surrogateescape").encode(errors="surrogateescape")
+    grants = [RUNS_LOCKS]
+    for each in raw.decode(errors="replace"), raw.decode("latin-1"):
+        if is_prefix:
+            grants += of_records(MARKER_PREFIX + f"{method} {each}".encode())
+        else:
+            grants += _of_runs(run_name(method, each))
+    return grants
+
+
+def of_idempotent(name: str) -> list[Grant]:
+    """Return the grants of a function with `@idempotent(name)`."""
+    return [RUNS_LOCKS, *_of_runs(name)]
+
+
+def of_once(name: str) -> list[Grant]:
+    """Return the grants of `kv.once(name)`."""
+    return [Grant.of_key("lock", as_lock_name(name)), *_of_runs(name)]
+
+
+def of_election(name: str) -> list[Grant]:
+    """Return the grants of a candidate in `kv.election(name)`."""
+    lock = as_lock_name(name)
+    announcement = (Grant.of_key(verb, LEADER_PREFIX + lock) for verb in ("read", "write"))
+    return [Grant.of_key("lock", lock), *announcement]
+
+
+def of_celery_beat(name: str) -> list[Grant]:
+    """Return the grants of Celery beat with a schedule name."""
+    return _of_schedule("beat", name)
+
+
+def of_apscheduler(name: str) -> list[Grant]:
+    """Return the grants of `OnceExecutor(name)` and `AsyncIOOnceExecutor(name)`."""
+    return _of_schedule("apscheduler", name)
+
+
+def _of_schedule(scheduler: str, name: str) -> list[Grant]:
+    if not name:
+        raise InvalidRequest("the name of a schedule cannot be empty")
+    return Schedule(f"{scheduler}/{name}").grants()
+
+
+def _of_runs(name: str) -> list[Grant]:
+    return of_marker(marker_of(as_lock_name(name), b""))
