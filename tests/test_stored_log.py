@@ -16,7 +16,10 @@ version 4, and the state after it. Never write these two files again.
 
 `stored_log_5.txt` and `stored_state_5.txt` do the same for the commands of etcd's API. The log is
 the output of `random_log(700, 5)`. The two files that end in `_5_access.txt` cover users and
-quotas, and come from `access_log()`. Never write these four again once release 0.4.0 is out.
+quotas, and come from `access_log()`. Never write these four again.
+
+`stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines and lease quotas, and come
+from `life_cycle_log()`. Never write them again once release 0.5.0 is out.
 """
 
 import os
@@ -27,7 +30,7 @@ from typing import get_args
 from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
-from kvraft.core.access_commands import ACCESS_LAYOUTS, Mode
+from kvraft.core.access_commands import ACCESS_LAYOUTS, LIFE_CYCLE_LAYOUTS, Mode, token_digest
 from kvraft.core.commands import ENTRY_VERSION, decode_entry, unwrapped
 from kvraft.core.etcd_commands import EtcdCommand
 
@@ -94,4 +97,19 @@ def test_a_log_and_a_state_with_users_stay_the_same():
     stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
     machine = loaded(stored)
     assert (machine.access.mode, machine.access.by_token(b"1").user) == (Mode.ON, "bob")
+    assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)
+
+
+def test_a_log_and_a_state_of_version_6_stay_the_same():
+    lines = LOG.with_stem("stored_log_6").read_text().splitlines()
+    entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
+    commands = [unwrapped(each) for entry in entries for each in entry.commands]
+    kinds = {type(getattr(each, "mutation", each)) for each in commands}
+    assert kinds >= {form.kind for form in LIFE_CYCLE_LAYOUTS.values()}
+    assert first_difference(lines) is None
+    stored = b64decode(STATE.with_stem("stored_state_6").read_text())
+    machine = loaded(stored)
+    assert machine.access.login(token_digest(b"second")).caller.user == "eve"
+    assert machine.lease_quotas() == [("alice", 2, 1), ("bob", 1, 1)]
+    assert machine.lease_user(machine.get(b"a/1").lease_id) == (11, "carl", True)
     assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)

@@ -138,7 +138,7 @@ class Owner(NamedTuple):
 
     user_id: int
     name: str
-    """Empty for a user that was removed before cluster version 6, or without having a lease."""
+    """A reserved name such as "(user 7)" stands for a removed user whose name is not known."""
     is_removed: bool = False
 
 
@@ -254,7 +254,8 @@ class Access:
         """Return the user that has or had an ID."""
         name = self._names.get(user_id) or _RESERVED_NAMES.get(user_id)
         if name is None:
-            return Owner(user_id, self.removed_users.get(user_id, ""), is_removed=True)
+            name = self.removed_users.get(user_id, f"(user {user_id})")
+            return Owner(user_id, name, is_removed=True)
         return Owner(user_id, name)
 
     # -- authorization

@@ -174,7 +174,8 @@ class Leases:
             del ttls[ttl_ms]
         else:
             ttls[ttl_ms] = count - 1
-        self.owners.forget(lease_id)
+        if self.owners.get(lease_id):
+            self.owners.remove(lease_id)
         if key is not None:
             return [key]
         self.granted_count -= 1

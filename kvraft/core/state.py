@@ -260,20 +260,26 @@ class State:
             history_bytes=self._history.size_bytes,
         )
 
-    def usage(self) -> dict[str, int]:
-        """Return the present use of each adjustable limit that is a maximum. Visits every lock."""
-        locks, outcomes = self._lock_requests.locks.values(), self._deduplication.outcomes
+    def totals(self) -> dict[str, int]:
+        """Return the present use of the limits on counts in the whole store, in constant time."""
+        outcomes = self._deduplication.outcomes
         return {
             "leases": self._leases.granted_count,
             "ttl_leases": self._leases.implicit_count,
-            "ttl_max_ms": self._leases.largest_ttl_ms(),
             "invariants": self._invariants.count,
             "guards": self._guards.count,
-            "waiters_per_lock": max((len(lock.queue) for lock in locks), default=0),
-            "holders_per_lock": max((len(lock.holders) for lock in locks), default=0),
             "sessions": self.session_count,
             "outcome_records": len(outcomes),
             "outcome_bytes": outcomes.size_bytes,
+        }
+
+    def usage(self) -> dict[str, int]:
+        """Return the present use of each adjustable limit that is a maximum. Visits every lock."""
+        locks = self._lock_requests.locks.values()
+        return self.totals() | {
+            "ttl_max_ms": self._leases.largest_ttl_ms(),
+            "waiters_per_lock": max((len(lock.queue) for lock in locks), default=0),
+            "holders_per_lock": max((len(lock.holders) for lock in locks), default=0),
             "history_bytes": self._history.size_bytes,
             "state_bytes": self.state_bytes,
         }

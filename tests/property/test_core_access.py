@@ -44,8 +44,10 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     assert answers_of(range(1, 9), 2_000) >= {
         "AcquireResult",
         "EtcdResult",
+        "RemovalResult",
         "Replayed",
         "Resolved",
+        "TokenResult",
         Reason.ACCESS_LIMIT,
         Reason.CREDENTIAL_EXISTS,
         Reason.CREDENTIAL_NOT_FOUND,

@@ -7,18 +7,25 @@ from core_states import MEMBERS, apply, digest, knowing, upgraded
 from kvraft.core.access_commands import (
     NODE,
     RECOVERY,
+    AddEtcdUser,
+    AddLogin,
     AddToken,
     AddUser,
     Caller,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
+    EndLogin,
     Grant,
+    GrantEtcdRole,
     Mode,
     Password,
+    RevokeEtcdRole,
     RevokeToken,
     SetAccess,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
     Verb,
@@ -31,6 +38,7 @@ from kvraft.core.commands import (
     Entry,
     KeyRequestId,
     LeaseGrant,
+    LeaseKeepAlive,
     Put,
     Request,
     SessionOpen,
@@ -38,6 +46,7 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
+from kvraft.core.etcd_commands import EtcdLeaseGrant
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import AccessResult
@@ -61,8 +70,8 @@ SETUP = (
 )
 
 
-def with_users(mode=Mode.ON, **limits):
-    machine = upgraded(5, **limits)
+def with_users(mode=Mode.ON, *, version=5, **limits):
+    machine = upgraded(version, **limits)
     results = apply(machine, *SETUP, As(ADA, SetAccess(mode)))
     assert all(isinstance(result, AccessResult) for result in results), results
     return machine
@@ -73,11 +82,38 @@ def by(machine, caller, *commands, at=None):
     return apply(machine, *(As(caller, command) for command in commands), at=at)
 
 
+def upgrade(machine, version=6):
+    apply(machine, *knowing(version), Upgrade(version))
+    assert machine.version == version
+
+
+def life_cycle_log():
+    """Yield a log that has each command of cluster version 6, and fills each of its sections."""
+    password = Password(b"salt", token_digest(b"derived"))
+    eve, carl = Caller("eve", 10), Caller("carl", 12)
+    first, second = token_digest(b"first"), token_digest(b"second")
+    yield from _lines(
+        (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(5), Upgrade(5)),
+        (*SETUP, AddToken("bob", token_digest(b"old"), "", 1_800_000_009_000), *knowing(6)),
+        (Upgrade(6),),
+        (AddEtcdUser("eve", password), SetRole("etcd:viewer", (Grant(Verb.BACKUP),))),
+        (GrantEtcdRole("eve", "viewer"), GrantEtcdRole("eve", "a"), RevokeEtcdRole("eve", "a")),
+        (As(eve, AddLogin(first, 1 << 50)), As(eve, AddLogin(second)), As(eve, EndLogin(second))),
+        (As(eve, AddLogin(first)), As(eve, AddLogin(second)), AddUser("carl", ("a",), ("carl",))),
+        (Request(CreateToken("bob", token_digest(b"new"), "ci", 5_000), None, KeyRequestId(b"t")),),
+        (SetLeaseQuota("alice", 2), SetLeaseQuota("bob", 1), As(ADA, SetAccess(Mode.ON))),
+        (As(ALICE, EtcdLeaseGrant(60_000, 9)), As(BOB, Put(b"b/1", b"", 9))),
+        (As(ALICE, LeaseKeepAlive(9)), As(carl, Put(b"a/1", b"", ttl_ms=60_000))),
+        tuple(As(BOB, Put(key, b"", ttl_ms=60_000)) for key in (b"b/2", b"b/over the quota")),
+        (As(ADA, Request(DeleteUser("carl"), None, KeyRequestId(b"d"))),),
+    )
+
+
 def access_log():
     """Yield a log that fills every part of the access state, in the form of `random_log`."""
     password = Password(b"salt", token_digest(b"derived"))
     keyed, session = KeyRequestId(b"id"), SessionRequestId(1, 1, 1)
-    batches = [
+    yield from _lines(
         (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(5), Upgrade(5)),
         (Request(Put(b"a/old", b"0"), None, KeyRequestId(b"old")), LeaseGrant(60_000, 9)),
         (*SETUP, AddUser("eve", ("viewer", "root"), password=password), SetRole("c")),
@@ -90,7 +126,10 @@ def access_log():
         tuple(As(it, Acquire(it.user.encode(), (b"s/l",), ttl_ms=60_000)) for it in (BOB, ALICE)),
         (As(ALICE, Put(b"a/3", b"over the quota")), As(ADA, ChangeRole("b", revoke=SHARED))),
         (As(RECOVERY, ChangeUser("eve", enabled=False)), As(BOB, Put(b"s/1", b"refused"))),
-    ]
+    )
+
+
+def _lines(*batches):
     machine = StateMachine()
     for index, batch in enumerate(batches, 1):
         entry = Entry(1_000 * index, batch, 0 if index == 1 else 1_800_000_000_000 + index)

@@ -7,8 +7,9 @@ from core_pair import name_of
 from core_traffic import KEYS
 from core_traffic_locks import LOCKS
 
+from kvraft.core import access_commands as a
 from kvraft.core import commands as c
-from kvraft.core.access import CommonName, CredentialKind
+from kvraft.core.access import CommonName, CredentialKind, role_of_etcd
 from kvraft.core.access_commands import (
     ANONYMOUS,
     NODE,
@@ -20,13 +21,15 @@ from kvraft.core.access_commands import (
     Mode,
     Verb,
 )
+from kvraft.core.commands import version_of
 from kvraft.core.limits import RequestLimits
 from kvraft.core.validation import validate
+from kvraft.core.versions import ACCESS_SINCE, LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Proof
 from kvraft_chaos.model.callers import OF_NODES
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.needs import attached_lease, parts_of
-from kvraft_chaos.simulation.access_traffic import ADMIN, ROLES, USERS, AccessCommands
+from kvraft_chaos.simulation.access_traffic import ADMIN, ROLES, SECRETS, USERS, AccessCommands
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.chance import Chance
 
@@ -37,6 +40,10 @@ def callers_of(access):
     """Return a caller for each credential."""
     users = access.users.items()
     return [Caller(name, proof.credential_id) for name, user in users for proof in user.proofs]
+
+
+def rows_of(table, first=0):
+    return [(key, table.get(key)) for key in table.between(first, None)]
 
 
 def proof_of(credential):
@@ -60,7 +67,10 @@ class CallerTraffic(EtcdTraffic):
 
     def command(self, random):
         self.random = random
-        if random.random() < 0.15:
+        is_upgraded = self.model.version >= LIFE_CYCLES_SINCE
+        if is_upgraded and random.random() < 0.05:
+            return self.login_or_logout()
+        if random.random() < 0.18:
             command = self.request_of(self.change())
             admins = [each for each in callers_of(self.model.access) if each.user == ADMIN]
             if random.random() < 0.9:
@@ -87,9 +97,49 @@ class CallerTraffic(EtcdTraffic):
         commands = AccessCommands(Chance(self.random.getrandbits(32), ""), self.model, KEYS, LOCKS)
         if self.random.random() < 0.2:
             commands.users, commands.roles = [ADMIN, ROOT, *USERS], [ROOT, "viewer", *ROLES]
-        command = commands.change()
+        command = self.life_cycle() if self.random.random() < 0.4 else commands.change()
+        if version_of(command) > self.model.version:
+            command = commands.change()
         assert validate(command, RequestLimits()) is None, command
         return command
+
+    def secret(self):
+        return a.token_digest(b"secret %d" % self.random.randrange(SECRETS))
+
+    def life_cycle(self):
+        """Return a change that cluster version 6 has introduced, or treats differently."""
+        choose = self.random.choice
+        user, password = choose([*USERS, *USERS, ADMIN]), a.Password(b"salt", self.secret())
+        role = choose(["viewer", "operator", "operator", "admin", *ROLES])
+        return choose(
+            [
+                *[a.AddToken(user, self.secret(), "", choose([1, 3, 6, 9]))] * 2,
+                *[a.CreateToken(user, self.secret(), "", choose([0, 1, 2]))] * 2,
+                *[a.SetLeaseQuota(user, choose([None, 0, 1, 2]))] * 2,
+                a.ChangeUser(user, password=password),
+                a.AddEtcdUser(choose(["dee", *USERS]), choose([None, password])),
+                a.ChangeUser(
+                    "dee", add_certificates=("dee",), remove_certificates=choose([(), ("dee",)])
+                ),
+                a.DeleteUser(choose(["dee", *USERS])),
+                a.GrantEtcdRole(user, role),
+                a.RevokeEtcdRole(user, role),
+                a.SetRole(role_of_etcd(role), (Grant(Verb.BACKUP), Grant(Verb.WRITE, b"b"))),
+                a.DeleteRole(role_of_etcd(role)),
+            ]
+        )
+
+    def login_or_logout(self):
+        random, model = self.random, self.model
+        callers = callers_of(model.access) or [ANONYMOUS]
+        proofs = model.access.proofs()
+        passwords = [
+            it for it in callers if it.credential in proofs and proofs[it.credential].is_password
+        ]
+        caller = random.choice([*passwords * 9, *callers, *self.seen][: 9 * len(passwords) + 4])
+        if model.logins and random.random() < 0.25:
+            return c.As(caller, a.EndLogin(random.choice(list(model.logins))))
+        return c.As(caller, a.AddLogin(self.secret(), random.choice([0, 0, 3])))
 
     def caller_for(self, command):
         """Return a caller that is usually valid, and often owns something that the command uses."""
@@ -126,7 +176,7 @@ class CallerPair(EtcdPair):
     def __init__(self, limits):
         self.closed = Counter()
         """How often each answer occurred in an entry that began while the mode was ON."""
-        super().__init__(limits)
+        super().__init__(limits, ACCESS_SINCE)
 
     def apply(self, commands, **timing):
         before = self.model.access
@@ -136,9 +186,9 @@ class CallerPair(EtcdPair):
             for it in self.machine.audit
         ]
         assert audit == self.model.audit, commands
-        assert self.machine.rights_changed == (before != self.model.access)
+        assert self.machine.rights_changed == (before.revision != self.model.access.revision)
         for command, result in zip(commands, results, strict=True):
-            if before.mode == Mode.ON or isinstance(bare(command), AccessCommand):
+            if before.mode == Mode.ON or isinstance(bare(command), AccessCommand | a.LoginCommand):
                 self.closed[name_of(result)] += 1
         return results
 
@@ -155,7 +205,26 @@ class CallerPair(EtcdPair):
             for prefix, quota in sorted(quotas.limits.items())
         ]
         self.check_directory()
+        self.check_life_cycles()
         self.check_reads(Chance(chosen, str(model.index)))
+
+    def check_life_cycles(self):
+        machine, model, access = self.machine, self.model, self.machine.access
+        assert [it for _, it in rows_of(access.logins.table)] == list(model.logins.items())
+        assert all(access.login(digest) == login for digest, login in model.logins.items())
+        assert dict(rows_of(access.token_deadlines.table)) == model.token_deadlines
+        guests = {key: it for it, lease in model.leases.items() for key in lease.guests}
+        assert dict(rows_of(machine._leases.foreign_keys, b"")) == guests
+        ids = {name: user.user_id for name, user in model.access.users.items()}
+        assert machine.lease_quotas() == [
+            (name, limit, len(model.leases_of(ids[name])))
+            for name, limit in sorted(model.lease_quotas.items())
+        ]
+        for name, user_id in ids.items():
+            assert access.owner(user_id) == (user_id, name, False)
+        for user_id, name in model.removed_users.items():
+            for lease_id in model.leases_of(user_id):
+                assert machine.lease_user(lease_id) == (user_id, name, True)
 
     def check_directory(self):
         ours, models = self.machine.access, self.model.access

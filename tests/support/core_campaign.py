@@ -13,7 +13,11 @@ from unittest.mock import patch
 from core_callers import CallerPair, CallerTraffic
 from core_etcd import HISTORY_BYTES, EtcdPair, EtcdTraffic
 from core_pair import Pair, name_of
+from core_states import knowing
 from core_traffic import PASSED_MS, Traffic, some_limits
+
+from kvraft.core.commands import Upgrade
+from kvraft.core.versions import NEWEST_VERSION
 
 PIECES = [1, 7, 64, 1 << 20]
 SMALL_PIECES = {
@@ -27,6 +31,19 @@ SMALL_PIECES = {
     "kvraft_chaos.model.locks.PLACE_ENTRIES": 1,
     "kvraft.core.quotas.QUOTA_COUNTED_KEYS": 2,
     "kvraft_chaos.model.quotas.QUOTA_COUNTED_KEYS": 2,
+    **{
+        f"kvraft.core.{module}.{name}": size
+        for user, name, size in (
+            ("token_deadlines", "EXPIRED_TOKEN_MS", 5_000),
+            ("access_changes", "REMOVED_TOKENS_PER_ENTRY", 1),
+            ("access_changes", "CREDENTIALS_PER_USER", 4),
+            ("access_machine", "NAMED_LEASES", 1),
+            ("logins", "LOGINS", 3),
+            ("logins", "LOGINS_PER_USER", 3),
+            ("logins", "RESERVED_LOGINS", 1),
+        )
+        for module in (user, "limits")  # the model reads the latter
+    },
 }
 """Small limits, so that short runs reach them."""
 OPERATIONS_A_SEED = 10_000
@@ -88,6 +105,12 @@ class AccessCampaign(EtcdCampaign):
     """A run in which commands have callers, whose rights keep changing."""
 
     parts = CallerPair, CallerTraffic
+
+    def move(self):
+        """Make one random move. The run starts at cluster version 5, and upgrades at some time."""
+        if self.pair.model.version < NEWEST_VERSION and self.random.random() < 0.01:
+            self.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
+        return super().move()
 
 
 def main():

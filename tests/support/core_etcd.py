@@ -60,12 +60,12 @@ class EtcdTraffic(Traffic):
 class EtcdPair(Pair):
     """Also compares replies and range reads, which continue across entries and reloads."""
 
-    def __init__(self, limits):
+    def __init__(self, limits, version=NEWEST_VERSION):
         self.replies, self.reads = deque(), []
         self.answers = Counter()
         """How often each answer to a command of etcd's API occurred."""
         super().__init__(limits)
-        self.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
+        self.apply([*knowing(version), Upgrade(version)])
 
     def apply(self, commands, **timing):
         results = super().apply(commands, **timing)

@@ -5,6 +5,7 @@ from dataclasses import replace
 from core_states import MEMBERS, digest, encoding, loaded
 from core_traffic_locks import LOCKS
 
+from kvraft.core import limits
 from kvraft.core.commands import Bootstrap, Entry, decode_entry, encode_entry
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
@@ -17,10 +18,10 @@ FAR = 1 << 40
 class Pair:
     """`frozen` holds (view, its encoding when frozen, an iterator half way, what that gave)."""
 
-    def __init__(self, limits):
+    def __init__(self, apply_limits):
         self.machine, self.model = StateMachine(), Model()
         self.frozen = []
-        self.apply([Bootstrap(7, MEMBERS, limits)])
+        self.apply([Bootstrap(7, MEMBERS, apply_limits)])
 
     def apply(self, commands, *, gap=1, passed_ms=None):
         # A stamp from behind (a new leader's base may lie below) must not turn time back.
@@ -89,6 +90,7 @@ class Pair:
         assert machine.lease_count == len(granted)
         deadlines = [lease.deadline_ms for lease in model.leases.values()]
         deadlines += [place.until_ms for place in model.places if place.until_ms < NEVER]
+        deadlines += [at + limits.EXPIRED_TOKEN_MS for at in model.token_deadlines.values()]
         has_work = model.grantable or model.quotas.uncounted
         next_ms = model.now_ms if has_work else min(deadlines, default=None)
         assert machine.next_deadline_ms() == next_ms

@@ -61,6 +61,8 @@ class Occasion(NamedTuple):
     version: int = FIRST_VERSION
     outlived: frozenset[int] = frozenset()
     """The IDs of the tokens whose lifetime has passed in cluster time."""
+    logins: Collection[bytes] = ()
+    """The digests that logins use."""
 
 
 class Principal(NamedTuple):
@@ -168,7 +170,7 @@ class Directory:
     def changed(self, command: a.RightsCommand, now: Occasion) -> "Directory":
         """Return the directory after a command, or raise Refusal."""
         after = self._planned(command, now)
-        secrets = [proof.secret for proof in after.proofs().values()]
+        secrets = [*now.logins, *(proof.secret for proof in after.proofs().values())]
         _require(len(set(secrets)) == len(secrets), Reason.CREDENTIAL_EXISTS)
         if now.version >= LIFE_CYCLES_SINCE:
             after = after.without(

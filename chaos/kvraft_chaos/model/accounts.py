@@ -54,10 +54,8 @@ class Accounts(Callers):
     def _change_rights(self, command: a.RightsCommand) -> None:
         caller = self.caller.caller if self.caller else a.ANONYMOUS
         outlived = frozenset(it for it, at in self.token_deadlines.items() if at <= self.now_ms)
-        after = self.access.changed(command, Occasion(caller, self.unix_ms, self.version, outlived))
-        if any(proof.secret in self.logins for proof in after.proofs().values()):
-            raise Refusal(Reason.CREDENTIAL_EXISTS)
-        self.install(after)
+        now = Occasion(caller, self.unix_ms, self.version, outlived, self.logins)
+        self.install(self.access.changed(command, now))
         if self.version >= LIFE_CYCLES_SINCE:
             self.time_tokens()
 

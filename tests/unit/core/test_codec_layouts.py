@@ -8,18 +8,25 @@ from typing import get_args
 import pytest
 
 from kvraft.core.access_commands import (
+    AddEtcdUser,
+    AddLogin,
     AddToken,
     AddUser,
     Caller,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
+    EndLogin,
     Grant,
+    GrantEtcdRole,
     Mode,
     Password,
+    RevokeEtcdRole,
     RevokeToken,
     SetAccess,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
     Verb,
@@ -105,11 +112,13 @@ from kvraft.core.results import (
     PutResult,
     Refused,
     ReleaseResult,
+    RemovalResult,
     Replayed,
     Resolved,
     Result,
     RevokeResult,
     SessionResult,
+    TokenResult,
     TxnResult,
     Unmet,
     UpdateResult,
@@ -286,13 +295,20 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (DeleteRole("r"), "2d", "0172"),
         (SetAccess(Mode.ON, for_root=True), "2e", "0301"),
         (SetQuota(b"p", None, 5), "2f", "02" + Q(0) + Q(5) + "010070"),
+        (AddEtcdUser("u", Password(b"s", b"d")), "30", "0175" + "01" + "0173" + "0164"),
+        (GrantEtcdRole("u", "r"), "31", "0175" + "0172"),
+        (RevokeEtcdRole("u", "r"), "32", "0175" + "0172"),
+        (CreateToken("u", b"d", "l", 5), "33", Q(5) + "0175" + "0164" + "016c"),
+        (SetLeaseQuota("u", 5), "34", "01" + Q(5) + "0175"),
+        (AddLogin(b"d", 5), "35", Q(5) + "0164"),
+        (EndLogin(b"d"), "36", "0164"),
     ],
 )
 def test_the_layout_of_a_command_stays(command, kind, body):
     raw = encode_command(command)
     size = (len(body) // 2).to_bytes(4, "little").hex()
     since = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04"}
-    version = since.get(kind, "05" if kind >= "1e" else "02")
+    version = since.get(kind, "06" if kind >= "30" else "05" if kind >= "1e" else "02")
     assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
     assert decode_command(raw) == command
 
@@ -308,6 +324,8 @@ def test_the_layout_of_a_command_stays(command, kind, body):
         (MemberResult(1, "n", 2), "06", Q(1) + Q(2) + "016e"),
         (MarkerResult(3, 4), "07", Q(3) + Q(4)),
         (AccessResult(3, 4), "1a", Q(3) + Q(4)),
+        (TokenResult(3, 4, 5), "1b", Q(3) + Q(4) + Q(5)),
+        (RemovalResult(3, 0, 2, (7,)), "1c", Q(3) + Q(0) + Q(2) + "01" + Q(7)),
         (UpgradeResult(3), "16", Q(3)),
         (LimitsResult(ApplyLimits(*range(LIMITS))), "17", "".join(map(Q, range(LIMITS)))),
         (EtcdResult(7, 2, (1, 2)), "19", Q(7) + "02000000" + "0200" + "01000000" + "02000000"),

@@ -30,7 +30,7 @@ from core_states import (
     with_locks,
 )
 
-from kvraft.core.access_commands import AddUser, SetQuota
+from kvraft.core.access_commands import RECOVERY, AddUser, SetQuota
 from kvraft.core.commands import (
     Bootstrap,
     GuardPrefix,
@@ -50,6 +50,7 @@ from kvraft.core.frozen import MAGIC, SECTION_HEADER, Section
 from kvraft.core.history import Cause, Event, Revision
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import REVISION_LEAP, ApplyLimits
+from kvraft.core.logins import Login
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import DeleteResult, KeyValue, Refused, Replayed, Resolved
 from kvraft.core.snapshot import restored, revision_of
@@ -358,6 +359,11 @@ CHANGES = {
     Section.SESSION_OWNERS: lambda machine: machine._deduplication.sessions.owners.put(1, (1, 0)),
     Section.PLACE_OWNERS: lambda machine: machine._lock_requests.owners.put(1, (1, 2)),
     Section.QUOTAS: lambda machine: machine._change_access(SetQuota(b"a", 1)),
+    Section.TOKEN_DEADLINES: lambda machine: machine.access.token_deadlines.put(2, 5),
+    Section.LOGINS: lambda machine: machine.access.logins.add(bytes(32), Login(RECOVERY, 0)),
+    Section.LEASE_QUOTAS: lambda machine: machine.access.lease_quotas.update({1: 5}),
+    Section.REMOVED_USERS: lambda machine: machine.access.removed_users.update({1: "u"}),
+    Section.FOREIGN_KEYS: lambda machine: machine._leases.foreign_keys.put(b"a", 5),
 }
 
 
