@@ -18,8 +18,9 @@ from kvraft.api.calls import (
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, require
-from kvraft.api.needs import Visibility
+from kvraft.api.needs import ANY_USER, Visibility
 from kvraft.api.requests import LINEARIZABLE, Unreadable, identified, least, page_limit
+from kvraft.core.access import Owner
 from kvraft.core.access_commands import Verb
 from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.machine import StateMachine
@@ -88,9 +89,11 @@ class KeepAliveStream:
                 if isinstance(request, Unreadable):
                     raise request.error()
                 await self._slots.acquire()
-                self._asked.put_nowait(self._ask(request))
+                self._asked.put_nowait(asked := self._ask(request))
                 del request  # an idle stream must not keep its last message
                 self._unanswered.update()
+                if self._calls.gateway.gatekeeper.would_refuse(self._context, ANY_USER):
+                    await asyncio.wait((asked.answer,))  # each refusal costs a read barrier
         except CallError as error:
             self._asked.put_nowait(error)
         finally:
@@ -102,6 +105,9 @@ class KeepAliveStream:
 
 
 # -- The service
+
+
+_NOBODY = Owner(0, "")
 
 
 class LeaseService:
@@ -154,6 +160,8 @@ class LeaseService:
             sizes = list(accumulate(map(len, keys)))
             response.keys.extend(keys[: bisect_right(sizes, self.calls.limits.reply_bytes)])
             response.key_count = len(keys)
+            if visible.sees_lease(machine, lease_id) and (owner := machine.lease_user(lease_id)):
+                response.user, response.user_removed = owner.name, owner.is_removed
 
         return ReadCall(write, LINEARIZABLE, visible)
 
@@ -161,19 +169,24 @@ class LeaseService:
         self, request: lease_pb2.LeaseServiceListRequest
     ) -> SlicedRead[lease_pb2.LeaseServiceListResponse]:
         """List a page of leases. A user who may not see all keys gets only its own leases."""
-        after, visible = least("after", request.after, 0), Visibility()
+        after, user, visible = least("after", request.after, 0), request.user, Visibility()
         limit = page_limit(request.limit, self.calls.limits.lease_page)
 
         def write(response: lease_pb2.LeaseServiceListResponse, machine: StateMachine) -> bool:
             nonlocal after
             is_filtered = visible.hides(Verb.READ)
-            step = self.calls.limits.lease_page if is_filtered else limit
+            skips = is_filtered or bool(user)
+            step = self.calls.limits.lease_page if skips else limit
             leases, response.more = machine.list_leases(after, step)
             self._gateway.fill_header(response.header, machine.revision)
             response.header.filtered |= is_filtered
+            response.user = user
             for lease in leases:
                 after = lease.lease_id
                 if is_filtered and not visible.sees_lease(machine, after):
+                    continue
+                owner = machine.lease_user(after) or _NOBODY
+                if user and owner.name != user:
                     continue
                 if len(response.leases) == limit:
                     response.more = True
@@ -183,8 +196,10 @@ class LeaseService:
                     ttl_ms=lease.ttl_ms,
                     remaining_ms=lease.remaining_ms,
                     keys=lease.key_count,
+                    user=owner.name,
+                    user_removed=owner.is_removed,
                 )
-            return not (is_filtered and response.more)
+            return not (skips and response.more)
 
         return SlicedRead(write, LINEARIZABLE, visible)
 

@@ -73,47 +73,59 @@ class DescribeRequest(_message.Message):
     def __init__(self, lease_id: _Optional[int] = ...) -> None: ...
 
 class DescribeResponse(_message.Message):
-    __slots__ = ("header", "lease_id", "ttl_ms", "remaining_ms", "keys", "key_count")
+    __slots__ = ("header", "lease_id", "ttl_ms", "remaining_ms", "keys", "key_count", "user", "user_removed")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     KEY_COUNT_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    USER_REMOVED_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     lease_id: int
     ttl_ms: int
     remaining_ms: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     key_count: int
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., key_count: _Optional[int] = ...) -> None: ...
+    user: str
+    user_removed: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., key_count: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: bool = ...) -> None: ...
 
 class LeaseServiceListRequest(_message.Message):
-    __slots__ = ("after", "limit")
+    __slots__ = ("after", "limit", "user")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     after: int
     limit: int
-    def __init__(self, after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    user: str
+    def __init__(self, after: _Optional[int] = ..., limit: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class LeaseServiceListResponse(_message.Message):
-    __slots__ = ("header", "leases", "more")
+    __slots__ = ("header", "leases", "more", "user")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     leases: _containers.RepeatedCompositeFieldContainer[LeaseSummary]
     more: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseSummary, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    user: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseSummary, _Mapping]]] = ..., more: bool = ..., user: _Optional[str] = ...) -> None: ...
 
 class LeaseSummary(_message.Message):
-    __slots__ = ("lease_id", "ttl_ms", "remaining_ms", "keys")
+    __slots__ = ("lease_id", "ttl_ms", "remaining_ms", "keys", "user", "user_removed")
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    USER_REMOVED_FIELD_NUMBER: _ClassVar[int]
     lease_id: int
     ttl_ms: int
     remaining_ms: int
     keys: int
-    def __init__(self, lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ...) -> None: ...
+    user: str
+    user_removed: bool
+    def __init__(self, lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: bool = ...) -> None: ...

@@ -99,7 +99,7 @@ class LeaseServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists one page of leases, ordered by ID.
+        """Lists one page of leases, ordered by ID. A caller who may neither see nor read all keys gets only its own.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
