@@ -174,8 +174,7 @@ class Leases:
             del ttls[ttl_ms]
         else:
             ttls[ttl_ms] = count - 1
-        if self.owners.get(lease_id):
-            self.owners.remove(lease_id)
+        self.owners.forget(lease_id)
         if key is not None:
             return [key]
         self.granted_count -= 1
@@ -190,7 +189,7 @@ class Leases:
 
     def detach(self, lease_id: int, key: bytes) -> None:
         """Detach a key from its lease. A lease created only for this key's TTL is removed."""
-        if self.is_implicit(lease_id):
+        if self.live(lease_id)[2] is not None:
             self.end(lease_id)
             return
         keys = self._attached[lease_id]
