@@ -14,6 +14,7 @@ from machines import LIMIT_S, Machines
 from waiting import until
 
 from kvraft_chaos.machine import free_ports
+from kvraft_client import Client
 
 pytestmark = pytest.mark.slow
 
@@ -154,3 +155,32 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     assert [(name, it) for name, data in places.items() for it in hidden if it in data] == []
     assert b"root" in backup
     assert b"root" in files
+
+
+def test_changes_of_members_and_leadership_name_their_user(tmp_path):
+    machines, file = Machines(tmp_path, "n1 n2 n3"), tmp_path / "audit"
+    (absent,) = free_ports(1)
+    try:
+        machines.begin("--audit-log", str(file))
+        endpoints = ",".join(each.endpoint for each in machines.values())
+        wait_until_closable(endpoints)
+        with Client(endpoints, timeout=LIMIT_S) as kv:
+            kv.access.add_user("olga", roles=["operator"])
+            token = kv.access.create_token("olga").secret
+        machines.serve()
+        with Client(endpoints, token=token, timeout=LIMIT_S) as kv:
+            kv.add_members({"n4": f"127.0.0.1:{absent}"})
+            kv.remove_member("n4")
+            leader = kv.transfer_leadership()
+        for each in machines.values():
+            each.stop()
+    finally:
+        machines.end()
+
+    found = events(file, "user", "outcome", "change", "add_members", "remove_members", "to")
+    n4 = [f"n4=127.0.0.1:{absent}"]
+    assert [each[2:] for each in found if each[:2] == ("olga", "OK") and any(each[3:])] == [
+        ("ChangeMembers", n4, None, None),
+        ("ChangeMembers", None, n4, None),
+        ("TransferLeadership", None, None, leader),
+    ]

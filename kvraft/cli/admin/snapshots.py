@@ -135,7 +135,8 @@ def check(
         cluster += f" ({state.cluster_name})" if state.cluster_name else ""
         what = f"{count_of_keys(state.key_count)}, revision {state.revision}, of cluster {cluster}"
         needed = f"for kvraft {RELEASES[state.version]} or newer"
-        typer.echo(f"{printable(str(file))} is intact: {what}, {needed}; {described_mode(state)}")
+        typer.echo(f"{printable(str(file))} is intact: {what}, {needed}")
+        typer.echo(described_mode(state))
     if is_incomplete:
         tell(f"warning: {INCOMPLETE_BACKUP}")
 

@@ -36,6 +36,8 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
     assert told.stdout == (
         f"{backup} is intact: 3 keys, revision {machine.revision}, of cluster 0000000000000007, "
         "for kvraft 0.1 or newer\n"
+        "access control is off, so a restored node serves anybody unless it runs with "
+        "--require-access-control\n"
     )
     assert json.loads(kvraft("snapshot", "check", str(backup), "-o", "json").stdout) == {
         "file": str(backup),
@@ -46,6 +48,8 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
         "cluster_id": "0000000000000007",
         "cluster_name": None,
         "command_version": 2,
+        "access_mode": "off",
+        "is_incomplete": False,
     }
     assert node.calls == []
 

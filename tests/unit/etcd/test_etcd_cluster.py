@@ -45,6 +45,7 @@ def formed(name="n1"):
     members = tuple(Member(f"n{number}", number, NEWEST_VERSION) for number in (1, 2, 3))
     node.apply(Bootstrap(0x1234, members, ApplyLimits()))
     node.apply(Upgrade(NEWEST_VERSION))
+    node.serving.on_barrier()
     return node
 
 

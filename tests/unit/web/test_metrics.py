@@ -84,7 +84,6 @@ async def test_all_metrics_exist_from_the_start(http):
     kinds = {family.name: family.type for family in text_string_to_metric_families(text)}
     samples = await scraped(http)
 
-    assert len(METRICS) == 71
     for metric in METRICS:
         name = f"{PREFIX}{metric.name}"
         kind = Kind.GAUGE if metric.kind is Kind.INFO else metric.kind

@@ -1,0 +1,101 @@
+"""Members confirm that they enforce access control, and can keep it from being switched off."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvraft.core.access_commands import RECOVERY, AddToken, AddUser, Mode, SetAccess, token_digest
+from kvraft.core.commands import As, Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
+from kvraft.core.versions import NEWEST_VERSION
+from kvraft.replica.credentials import Credential, Permit
+from kvraft.replica.forwarding import Enforcing, decode, encode
+from kvraft.replica.watches import Kind, WatchSpec
+
+
+def apply(rig, *commands):
+    rig.consensus.applied_index += 1
+    rig.replica.apply(rig.consensus.applied_index, encode_entry(Entry(None, commands)))
+
+
+def switch(rig, mode):
+    apply(rig, As(RECOVERY, SetAccess(mode)))
+    return rig.replica.machine.index
+
+
+def know(rig, **versions):
+    for name, version in versions.items():
+        rig.consensus.known[name] = replace(rig.consensus.hello(name), command_version=version)
+
+
+def hear(rig, peer, index, *, is_required=False):
+    rig.replica.on_peer_message(peer, encode(Enforcing(index, is_required)))
+
+
+def codes(rig):
+    return [each.code.name for each in rig.replica.problems()]
+
+
+@pytest.fixture
+def leader(rig):
+    """The leader of a cluster that has an administrator."""
+    apply(rig, *(MemberDisk(Member(f"n{n}", n, NEWEST_VERSION)) for n in (1, 2, 3)))
+    apply(rig, Upgrade(NEWEST_VERSION))
+    admin = AddUser("alice", ("admin",)), AddToken("alice", token_digest(b"t"))
+    apply(rig, *(As(RECOVERY, each) for each in admin))
+    know(rig, n2=NEWEST_VERSION, n3=NEWEST_VERSION)
+    return rig
+
+
+def test_a_node_confirms_the_switch_at_once_to_the_peers_that_understand_it(leader):
+    know(leader, n3=5)
+    index = switch(leader, Mode.ON)
+
+    assert leader.consensus.serving_floor[:3] == (True, True, index)
+    sent = [(peer, decode(data)) for peer, data in leader.consensus.sent]
+    assert sent == [("n2", Enforcing(index, is_required=False))]
+
+
+def test_the_confirmation_of_an_earlier_switch_does_not_count(leader):
+    first = switch(leader, Mode.ON)
+    hear(leader, "n2", first)
+    hear(leader, "n3", first)
+    assert (leader.replica.unconfirmed_members(), codes(leader)) == ([], [])
+
+    switch(leader, Mode.OFF)
+    assert leader.replica.unconfirmed_members() == []
+    hear(leader, "n2", switch(leader, Mode.ON))
+
+    assert (leader.replica.unconfirmed_members(), codes(leader)) == (["n3"], ["ACCESS_UNCONFIRMED"])
+
+
+@pytest.mark.parametrize(("is_replayed", "listed"), [(False, ["n3"]), (True, [])])
+def test_a_member_of_an_older_release_is_listed_only_after_a_switch(leader, is_replayed, listed):
+    know(leader, n3=5)
+    leader.replica.serving.is_current = not is_replayed
+    hear(leader, "n2", switch(leader, Mode.ON))
+
+    assert leader.replica.unconfirmed_members() == listed
+
+
+@pytest.mark.parametrize("mode", [Mode.OFF, Mode.DRY_RUN])
+def test_the_leader_keeps_the_mode_on_while_any_member_requires_it(leader, mode):
+    index, command = switch(leader, Mode.ON), As(RECOVERY, SetAccess(mode))
+    hear(leader, "n3", index, is_required=True)
+    (denied,) = leader.submit(command)
+    assert (denied.reason, denied.message.endswith("is set on n3")) == (Reason.INVALID, True)
+
+    hear(leader, "n3", index)
+    assert leader.submit(command) == []
+
+
+def test_a_node_that_requires_the_mode_ends_its_watches_if_the_cluster_opens_anyway(leader):
+    leader.replica.serving.requires_access = True
+    switch(leader, Mode.ON)
+    leader.tick()
+    recovery = Permit(Credential(is_recovery=True))
+    leader.replica.watches.open(WatchSpec(Kind.KEY, b"k"), None, 1_000, lambda: None, recovery)
+    assert len(leader.replica.watches) == 1
+
+    switch(leader, Mode.OFF)
+
+    assert (len(leader.replica.watches), codes(leader)) == (0, ["ACCESS_REQUIRED"])
