@@ -109,7 +109,8 @@ async def test_only_the_release_of_another_users_lock_is_recorded():
         lines = Lines(closed)
         for user in ("locker", "admin"):
             asked = {"names": [b"app/l"], "key": user.encode() * 4, "ttl_ms": 60_000}
-            token = (await closed.call("pipeline", ACQUIRE, asked, "locker")).response.granted.token
+            reply = await closed.call("pipeline", ACQUIRE, asked, "locker")
+            token = reply.response.granted.fences[0].token
             fence = {"fence": {"lock": b"app/l", "token": token}}
             assert (await closed.call("in-process", RELEASE, fence, user)).response.released
         assert lines == [line("Release", lock="app/l", fencing_token=token, owner="locker")]

@@ -273,7 +273,7 @@ def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     kvraft, node, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("kvraft_client.config.DEFAULT_TIMEOUT_S", 0.5)
-    node.script["Get"] = [NO_QUORUM] * 1_000
+    node.script["Limits"] = [NO_QUORUM] * 1_000
     refused = kvraft("snapshot", "save", str(tmp_path / "backup"))
 
     assert refused.exit_code == 1
