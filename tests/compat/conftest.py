@@ -61,14 +61,14 @@ def start_cluster(new_cluster):
 @pytest.fixture(params=["closed", "leader-killed", "both"])
 def store(request, start_cluster, access):
     """A kvraft cluster that the test's fixture `access` has closed, or whose leader is killed every
-    10 seconds, or both.
+    10 seconds, or both. A test may also ask for "open", which is neither.
     """
-    if request.param == "leader-killed":
+    if request.param in ("open", "leader-killed"):
         cluster = start_cluster("kvraft")
     else:
         cluster = start_cluster("kvraft", tls=access.tls)
         access.close(cluster, request.getfixturevalue("etcdctl"))
-    if request.param == "closed":
+    if request.param in ("open", "closed"):
         yield cluster
         return
     with clusters.leaders_killed(cluster, every_s=10) as kills:

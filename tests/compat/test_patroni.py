@@ -9,7 +9,8 @@ import subprocess
 import tempfile
 import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import postgres_programs
@@ -23,6 +24,7 @@ TTL_S = 20
 """The shortest leader lease that Patroni accepts."""
 LOGIN = {"username": "patroni", "password": secrets.token_hex()}
 STORE_FAILURE = re.compile(r".*(?:demoting self because DCS|Error communicating with DCS).*")
+FAILSAFE = "continue to run as a leader because failsafe mode is enabled"
 
 
 class Member:
@@ -30,7 +32,7 @@ class Member:
 
     def __init__(self, name, folder, programs, store):
         self.name, self._folder, self._programs = name, folder, programs
-        self._address, api = addresses(2)
+        self._address, self._api = addresses(2)
         self._password = folder.joinpath("password").read_text()
         users = {"superuser": "admin", "replication": "replicator"}
         shown = yaml.safe_load(manual.example("docs/etcd.md", "yaml", store.endpoints))
@@ -38,7 +40,7 @@ class Member:
             "scope": "shop",
             "name": name,
             "etcd3": {**shown["etcd3"], **(LOGIN if store.is_closed else {})},
-            "restapi": {"listen": api, "connect_address": api},
+            "restapi": {"listen": self._api, "connect_address": self._api},
             "watchdog": {"mode": "off"},
             "bootstrap": {
                 "dcs": {"ttl": TTL_S, "loop_wait": 2, "retry_timeout": 9},
@@ -103,6 +105,13 @@ class Member:
 
     def is_primary(self):
         return self.query("select pg_is_in_recovery()") == "f"
+
+    def knows_failsafe_members(self, members):
+        with closing(HTTPConnection(self._api, timeout=LIMIT_S)) as connection:
+            connection.request("GET", "/failsafe")
+            response = connection.getresponse()
+            known = json.load(response) if response.status == 200 else {}
+        return known.keys() == {each.name for each in members}
 
 
 @pytest.fixture(scope="session")
@@ -187,3 +196,43 @@ def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members):
     print(f"failover: {after_shutdown:.1f} s after a shutdown, {after_crash:.1f} s after a crash")
     assert after_shutdown < TTL_S - 5 < after_crash < TTL_S + 15
     assert [line for member in members for line in STORE_FAILURE.findall(member.log())] == []
+
+
+@pytest.mark.parametrize("store", ["open"], indirect=True)
+def test_failsafe_mode_keeps_the_primary_when_an_outdated_node_returns_first(members, store):
+    """The first node to return from an outage has missed a switchover, and names the old leader."""
+    first = until(lambda: next(filter(Member.is_primary, members), None), LIMIT_S)
+    (second,) = set(members) - {first}
+    until(lambda: second.query("select 1"), LIMIT_S)
+    first.control("edit-config", "--set", "failsafe_mode=true", "--force")
+    replicate_a_row(first, second, 1)
+    until(lambda: all(each.knows_failsafe_members(members) for each in members), LIMIT_S)
+
+    outdated, *others = range(len(store.endpoints))
+    store.kill(outdated)
+    store.leader()
+    first.control("switchover", "--leader", first.name, "--candidate", second.name, "--force")
+    replicate_a_row(second, first, 2)
+
+    def run_failsafe_cycles(count):
+        wanted = second.log().count(FAILSAFE) + count
+
+        def are_over():
+            assert second.is_primary(), second.log()
+            return second.log().count(FAILSAFE) >= wanted
+
+        until(are_over, LIMIT_S)
+
+    since = len(second.log())
+    for node in others:
+        store.kill(node)
+    run_failsafe_cycles(1)
+    store.restart(outdated)
+    run_failsafe_cycles(4)
+    assert second.query("select count(*) from t") == "2"
+
+    for node in others:
+        store.restart(node)
+    store.wait_until_ready()
+    replicate_a_row(second, first, 3)
+    assert "demot" not in second.log()[since:].lower()
