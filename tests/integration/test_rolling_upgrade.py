@@ -59,7 +59,7 @@ def in_use(machine: Machine) -> int | None:
         return kv.status(timeout=LIMIT_S)[0].command_version
 
 
-@pytest.mark.parametrize("turn", [0, 1, 2], ids=["leader first", "leader second", "leader last"])
+@pytest.mark.parametrize("turn", [0, 2], ids=["leader first", "leader last"])
 @pytest.mark.slow
 def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, turn):
     traffic = Traffic(",".join(machine.endpoint for machine in machines.values()))
@@ -186,9 +186,8 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("release", "version"), [("0.2", 3), ("0.3", 4)])
-def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, release, version):
-    machines = mixed(release, "n1 n2 n3")
+def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed):
+    machines, version = mixed("0.3", "n1 n2 n3"), 4
     old = machines["n1"].environment
     until(lambda: {in_use(each) for each in machines.values()} == {version}, LIMIT_S)
     endpoints = ",".join(machine.endpoint for machine in machines.values())

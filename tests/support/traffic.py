@@ -13,9 +13,10 @@ CALLERS = 16
 class Traffic:
     """Clients of the present release that count with compare-and-set, and note what they saw."""
 
-    def __init__(self, endpoints: str, *, discover: bool = False, pause_s: float = 0.02) -> None:
+    def __init__(self, endpoints: str, *, pause_s: float = 0.02, **options) -> None:
+        """`options` are passed to each client."""
         self._pause_s = pause_s
-        self.clients = [Client(endpoints, timeout=60, discover=discover) for _ in range(CALLERS)]
+        self.clients = [Client(endpoints, timeout=60, **options) for _ in range(CALLERS)]
         self._ended = Event()
         self.history = History()
         self.errors: list[BaseException] = []
