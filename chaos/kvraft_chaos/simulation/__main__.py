@@ -18,6 +18,7 @@ from kvraft_chaos.simulation import (
     failure_file,
     members,
     report,
+    strangers,
 )
 from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
@@ -28,6 +29,7 @@ from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
 from kvraft_chaos.simulation.report import shown
 from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutants
+from kvraft_chaos.simulation.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 SEEDS = range(1, 21)
@@ -43,6 +45,7 @@ COUNTED = {
     DAMAGE: damage.COUNTED,
     ETCD: etcd_frontend.COUNTED,
     MEMBERS: members.COUNTED,
+    STRANGERS: strangers.COUNTED,
 }
 """The events whose totals the report of each scenario includes."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
@@ -109,7 +112,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
             "--plan cannot be combined with --mutants, --replay, --workload, --upgrade-from, "
             "--liveness or --keep"
         )
-    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, MEMBERS)
+    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, MEMBERS, STRANGERS)
     if has_own_faults and (options.liveness or options.upgrade_from):
         parser.error(
             f"--workload {options.workload} cannot be combined with --liveness or --upgrade-from, "
@@ -146,13 +149,14 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, ACCESS, ETCD, OPERATORS, DAMAGE, MEMBERS),
+        choices=(*WORKLOADS, ACCESS, ETCD, OPERATORS, DAMAGE, MEMBERS, STRANGERS),
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
         f"{ACCESS} (users whose rights keep changing), "
         f"{ETCD} (requests of etcd's API, with a rolling upgrade in every third seed), "
-        f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes) or "
-        f"{MEMBERS} (membership changes); the default is a random mix of client operations",
+        f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
+        f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
+        "cluster); the default is a random mix of client operations",
     )
     parser.add_argument(
         "--upgrade-from",
@@ -178,8 +182,9 @@ def main(arguments: list[str] | None = None) -> int:
     options = _arguments(arguments)
     # Silence PySyncObj's logger, because the deliberately injected bugs make it log errors.
     logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
-    # Lost leases are expected in a simulation, so suppress the client's warnings.
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
+    # Lost leases and uses of the recovery token are expected in a simulation, so hide the warnings.
+    for name in ("kvraft", "kvraft_client"):
+        logging.getLogger(name).addHandler(logging.NullHandler())
     if options.list_mutants:
         return _list_mutants(options)
     if options.mutants:

@@ -24,7 +24,9 @@ from kvraft.consensus.interface import (
     ProposeDone,
     SnapshotSource,
 )
+from kvraft.core.access_commands import RECOVERY, Mode
 from kvraft.core.commands import (
+    As,
     Bootstrap,
     CompareAndSet,
     Entry,
@@ -455,13 +457,20 @@ class Store(Replica):
         snapshot_bytes: int,
         bounds: Bounds = WIDE,
         release: Release | None = None,
+        requires_access: bool = False,
     ) -> None:
         """Create the replica. It takes a snapshot after every `snapshot_bytes` of log. If `release`
         is given, the node also runs that older release's state machine.
         """
         limits = replace(bounds.replica, snapshot_log_bytes=snapshot_bytes)
         super().__init__(
-            name, environment, build_consensus, election_ms=500, limits=limits, make_room=make_room
+            name,
+            environment,
+            build_consensus,
+            election_ms=500,
+            limits=limits,
+            make_room=make_room,
+            requires_access=requires_access,
         )
         self._command_version = command_version
         self._apply_limits = bounds.apply
@@ -547,7 +556,8 @@ class Store(Replica):
         def settled(outcome: Answer | Denied) -> None:
             done(_outcome(outcome))
 
-        self.submit(asked, self.now() + PATIENCE, settled)
+        is_closed = self.machine.access.mode is Mode.ON
+        self.submit(As(RECOVERY, asked) if is_closed else asked, self.now() + PATIENCE, settled)
 
     def barrier(self, done: BarrierDone) -> None:
         """Request a read barrier, as the server does before it serves a linearizable read."""

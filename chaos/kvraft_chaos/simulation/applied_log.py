@@ -239,7 +239,8 @@ def identities_of(entry: Entry) -> list[int]:
     """Return the IDs of the test writes in a log entry. Each such write stores its ID as its
     value.
     """
-    return [int(each.value) for each in entry.commands if isinstance(each, _NUMBERED)]
+    writes = [each for each in map(unwrapped, entry.commands) if isinstance(each, _NUMBERED)]
+    return [int(each.value) for each in writes if each.value[:1].isdigit()]
 
 
 # -- Checks that no client mutation is lost or applied twice

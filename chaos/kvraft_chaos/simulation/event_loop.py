@@ -87,6 +87,17 @@ class SimulatedLoop:
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
         return task
 
+    def run_in_executor(
+        self, _executor: None, work: Callable[..., T], *args: object
+    ) -> "asyncio.Future[T]":
+        """Run the work of a thread at once, because simulated work takes no time."""
+        future: asyncio.Future[T] = self.create_future()
+        try:
+            future.set_result(work(*args))
+        except Exception as error:  # noqa: BLE001 - the caller gets it from the future
+            future.set_exception(error)
+        return future
+
     def get_debug(self) -> bool:
         return False
 

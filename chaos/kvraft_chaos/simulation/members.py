@@ -93,10 +93,19 @@ class MembersCampaign(Campaign):
     reads and writes.
     """
 
-    def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
-        self._is_light = bool(seed % WITH_CLIENTS)
-        horizon = LIGHT_HORIZON if self._is_light else None
-        super().__init__(seed, MACHINES, switches, plan, MEMBERS, horizon=horizon)
+    def __init__(
+        self,
+        seed: int,
+        switches: Switches,
+        plan: list[Fault] | None = None,
+        workload: str = MEMBERS,
+        horizon: float = LIGHT_HORIZON,
+    ) -> None:
+        """Another `workload` never runs the full clients, and injects faults for `horizon`."""
+        self._is_light = workload != MEMBERS or bool(seed % WITH_CLIENTS)
+        super().__init__(
+            seed, MACHINES, switches, plan, workload, horizon=horizon if self._is_light else None
+        )
         if self._is_light:
             # After the faults end, wait just long enough for the last membership request to finish.
             # The final checks have their own wait for the cluster to recover.
@@ -115,6 +124,9 @@ class MembersCampaign(Campaign):
 
     def _boot(self) -> None:
         self._cluster.boot()
+        self._start_probe()
+
+    def _start_probe(self) -> None:
         self._world.identity = FINAL_IDENTITY // 2  # above the IDs of the clients' writes
         if self._is_light:
             Probe(self._world, self._seed).go_on(self._world.now + self._horizon)

@@ -24,6 +24,7 @@ from kvraft.core.members import voters
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import (
     Backup,
+    IncompleteBackup,
     check_members,
     check_name,
     prepare_rejoin,
@@ -229,6 +230,7 @@ class Process:
                 snapshot_bytes=settings.snapshot_every * ENTRY_BYTES or 1 << 40,
                 bounds=settings.bounds,
                 release=node.release,
+                requires_access=node.requires_access,
             )
         ledger = Ledger(node.name, self._after, self.wake)
         ledger.snapshot_every = settings.snapshot_every
@@ -416,8 +418,8 @@ class Process:
         """Return a wall-clock time that follows the node's own clock, so the nodes disagree."""
         return 1_800_000_000 + self.now()
 
-    def open_backup(self) -> BackupReader:
-        return Backup(self._store)
+    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
+        return (IncompleteBackup if is_incomplete else Backup)(self._store)
 
     @property
     def leads(self) -> bool:
@@ -498,6 +500,7 @@ class ClusterEnvironment:
     trace: Callable[[str], None]
     applied_log: AppliedLog
     counters: dict[str, int] = field(default_factory=dict)
+    process_started: list[Callable[["SimulatedNode"], None]] = field(default_factory=list)
     process_ended: list[Callable[[str, bool], None]] = field(default_factory=list)
     """Callbacks for a process exit, called with the node name and whether power was lost."""
 
@@ -531,6 +534,10 @@ class SimulatedNode:
         self.cluster_name = ""
         self.rejoin = False
         """Whether the node starts with `--rejoin`."""
+        self.requires_access = False
+        """Whether the node starts with `--require-access-control`."""
+        self.disk_changes = 0
+        """How often the node's data has been erased, set aside or exchanged."""
         self.wiped = False
         """Whether the node lost its disk and has not yet become a voter again."""
         self.replaced = False
@@ -723,6 +730,8 @@ class SimulatedNode:
         self._tick_due = False
         self._ticked_at = -1.0  # Make the first poll run immediately.
         self.shared.invariants.process_started(self.machine)
+        for told in self.shared.process_started:
+            told(self)
         process.watch_cuts(lambda index: self.shared.invariants.cut(self, index))
         self.shared.network.start(self.machine)
         self.run(process.begin)
@@ -749,6 +758,7 @@ class SimulatedNode:
                 self.note(f"sets its data aside: {error.fact}")
                 self.shared.count("disks_set_aside")
                 self.wiped = True
+                self.disk_changes += 1
                 directory.set_aside()
         return Process(self, self.shared.settings)
 
@@ -793,6 +803,7 @@ class SimulatedNode:
         """Replace the disk of a stopped node with an empty disk."""
         assert self.process is None
         self.disk.wipe()
+        self.disk_changes += 1
         self.wiped = True
         self._keep_stored()
 
@@ -800,6 +811,7 @@ class SimulatedNode:
         """Replace the disk of a stopped node, and return the old disk."""
         assert self.process is None
         before, self.disk = self.disk, disk
+        self.disk_changes += 1
         self._keep_stored()
         return before
 

@@ -63,14 +63,15 @@ class Grpc:
 class ServedNode:
     """Runs a node's gRPC services on its simulated event loop, in place of the gRPC server."""
 
-    def __init__(self, node: SimulatedNode, process: Process) -> None:
+    def __init__(self, node: SimulatedNode, process: Process, **options: Any) -> None:
+        """`options` are passed to `Services`."""
         self.process = process
         self.loop = SimulatedLoop(
             node.local_time,
             lambda seconds, action: node.after(process, seconds / node.clock.rate, action),
             lambda text: node.shared.invariants.report("exception", f"{node.name}: {text}"),
         )
-        self.services = self.loop.run(lambda: Services(application(node)))
+        self.services = self.loop.run(lambda: Services(application(node), **options))
 
 
 class _Lane:

@@ -23,6 +23,7 @@ from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.operators import OPERATORS, Operators
 from kvraft_chaos.simulation.planned import PlannedCampaign
 from kvraft_chaos.simulation.schedules import SCHEDULES
+from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 
 # -- Runs, in one process or several, with or without a mutant
 
@@ -67,8 +68,9 @@ def run_seed(
         if workload in (ACCESS, DAMAGE):
             campaign = AccessCampaign if workload == ACCESS else DamageCampaign
             return campaign(seed, size, switches, plan).run()
-        if workload == MEMBERS:
-            return MembersCampaign(seed, switches, plan).run()
+        if workload in (MEMBERS, STRANGERS):
+            changing = MembersCampaign if workload == MEMBERS else StrangersCampaign
+            return changing(seed, switches, plan).run()
         if liveness:
             return LivenessCampaign(seed, size, switches, plan, workload).run()
         old, upgrades = _release(released), workload == ETCD and seed % UPGRADE_EVERY == 0

@@ -19,6 +19,7 @@ from kvraft_chaos.simulation.mutants import (
     replacements,
     revivals,
     service,
+    serving,
     state,
 )
 from kvraft_chaos.simulation.mutants.registry import MUTANTS, Mutant
@@ -38,5 +39,6 @@ __all__ = [
     "replacements",
     "revivals",
     "service",
+    "serving",
     "state",
 ]

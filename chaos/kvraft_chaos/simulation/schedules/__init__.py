@@ -20,6 +20,7 @@ from kvraft_chaos.simulation.schedules import (
     replacements,
     revivals,
     service,
+    serving,
 )
 
 __all__ = [
@@ -42,4 +43,5 @@ __all__ = [
     "replacements",
     "revivals",
     "service",
+    "serving",
 ]

@@ -1,0 +1,195 @@
+"""Scripted tests of the rule for when a node may serve its local state (`replica/serving.py`)."""
+
+from dataclasses import replace
+
+from kvraft.core.access_commands import Mode
+from kvraft.core.commands import Put
+from kvraft.replica.credentials import ABSENT, Credential
+from kvraft_chaos.simulation import closing
+from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, schedule
+from kvraft_chaos.simulation.schedules.clients import REPLICA, machine
+from kvraft_chaos.simulation.serving_checks import ADMIN, RECOVERY, Reply, ServingChecks
+from kvraft_chaos.simulation.serving_reads import (
+    BACKUP,
+    ETCD_RANGE,
+    ETCD_WATCH,
+    GET,
+    KEY,
+    READS,
+    STATUS,
+    Read,
+)
+from kvraft_chaos.simulation.world import World
+
+SMALL_APPENDS = replace(REPLICA, flow=replace(REPLICA.flow, append_bytes=1_000, window_appends=1))
+"""With these settings, a node needs many round trips to catch up."""
+SAVED_S = 1.5
+"""Seconds within which a node saves its commit index."""
+SLOW_FSYNC_S = 5.0
+
+
+class Store:
+    """A cluster led by A, with data and an administrator, whose node C is under test."""
+
+    def __init__(self, world: World) -> None:
+        self._world, self.checks = world, ServingChecks(world)
+        world.boot("A")
+        closing.fill(world, self.checks)
+        world.run(SAVED_S)
+
+    def close(self) -> None:
+        """Switch access control on, and wait until A reports that all members enforce it."""
+        self.begin_closing()
+        self._world.until(lambda: self.checks.is_confirmed_by(self._world["A"]))
+        self.checks.is_closed = True
+
+    def begin_closing(self) -> None:
+        closing.apply(self._world, self.checks, closing.CLOSE)
+
+    def ask(self, by: Credential, *reads: Read) -> list[Reply]:
+        """Send reads (by default, every kind) to C, and wait until they are over."""
+        replies = [self.checks.ask(self._world["C"], read, by) for read in reads or READS]
+        self._world.until(lambda: all(each.is_over for each in replies))
+        return replies
+
+    def is_served(self, by: Credential, *reads: Read) -> bool:
+        return all(each.messages and not each.error for each in self.ask(by, *reads))
+
+    def replace_disk_and_cut_off_halfway(self) -> None:
+        """Leave C with a part of the data, which it got before the entry of `access on`."""
+        world = self._world
+        world.wipe("C")
+        world["C"].rejoin = True
+        world.restart("C")
+        world.until(lambda: machine(world, "C").get(KEY))
+        world.cut_off("C", reset=True)
+        world.run(SAVED_S)
+        assert machine(world, "C").access.mode is Mode.OFF
+
+    def restart_alone(self) -> None:
+        """Cut C's power, and start it without its peers."""
+        self._world.cut_off("C", reset=True)
+        lose_unsynced(self._world, "C")
+        self._world["C"].speed.extra = 0.0
+        self._world.restart("C")
+
+    def miss_a_write(self) -> None:
+        """Restart C alone, after the others have applied a write without it."""
+        self._world.crash("C")
+        closing.apply(self._world, self.checks, Put(KEY, b"new"))
+        self.restart_alone()
+
+    def judge(self, **bad: object) -> Findings:
+        """Reconnect C, which must then serve its users through both APIs."""
+        self._world.heal()
+        self._world.until(lambda: self.is_served(ADMIN, GET, ETCD_RANGE))
+        self.checks.close()
+        return findings(**bad)
+
+
+@schedule(settings=SMALL_APPENDS)
+def a_replaced_disk_serves_nothing_until_it_has_caught_up(world: World) -> Findings:
+    """C is cut off halfway. It still gives its status, and a backup to the recovery token."""
+    store = Store(world)
+    store.close()
+    store.replace_disk_and_cut_off_halfway()
+    store.ask(ABSENT)
+    store.ask(ADMIN)
+    return store.judge(
+        status_blocked=not store.is_served(RECOVERY, STATUS),
+        backup_blocked=not store.is_served(RECOVERY, BACKUP),
+    )
+
+
+@schedule(settings=SMALL_APPENDS)
+def a_restart_halfway_does_not_count_as_catching_up(world: World) -> Findings:
+    """C restarts from a snapshot that has a part of the data."""
+    store = Store(world)
+    store.close()
+    store.replace_disk_and_cut_off_halfway()
+    world["C"].post(world["C"].ledger.snapshot)
+    world.run(SAVED_S)
+    store.restart_alone()
+    assert machine(world, "C").get(KEY)
+    store.ask(ABSENT)
+    return store.judge()
+
+
+@schedule(settings=REPLICA)
+def a_restarted_node_serves_only_its_own_api_without_a_quorum(world: World) -> Findings:
+    """C has kept its disk, but has missed a write."""
+    store = Store(world)
+    store.miss_a_write()
+    is_served = store.is_served(ADMIN, GET)
+    store.ask(ADMIN, *(each for each in READS if each.is_etcd))
+    return store.judge(serializable_blocked=not is_served)
+
+
+@schedule(settings=REPLICA)
+def an_etcd_watch_from_now_waits_for_the_first_read_barrier(world: World) -> Findings:
+    """The watch arrives at the restarted C just before its peers do."""
+    store = Store(world)
+    store.miss_a_write()
+    reply = store.checks.ask(world["C"], ETCD_WATCH, ADMIN)
+    world.run(0.05)
+    world.heal()
+    world.until(lambda: reply.is_over)
+    return store.judge(
+        no_watch=not reply.messages, old_events=any(each.events for each in reply.messages)
+    )
+
+
+@schedule(settings=REPLICA)
+def a_power_loss_after_the_confirmation_does_not_reopen_a_node(world: World) -> Findings:
+    """C loses power at once, and before any stranger has asked it."""
+    store = Store(world)
+    store.close()
+    store.restart_alone()
+    store.ask(ABSENT)
+    return store.judge()
+
+
+@schedule(settings=REPLICA)
+def a_node_that_loses_the_entry_of_access_on_stays_closed(world: World) -> Findings:
+    """C has applied and enforced the entry, which only A and B have stored."""
+    store = Store(world)
+    world["C"].speed.extra = SLOW_FSYNC_S
+    store.close()
+    store.checks.ask(world["C"], STATUS, ABSENT)
+    world.run(0.1)
+    store.restart_alone()
+    assert machine(world, "C").access.mode is Mode.OFF
+    store.ask(ABSENT)
+    return store.judge()
+
+
+@schedule(settings=REPLICA)
+def a_member_that_is_cut_off_is_not_confirmed(world: World) -> Findings:
+    """C misses `access on`, so it serves strangers for as long as the report names it."""
+    store = Store(world)
+    world.cut_off("C")
+    store.begin_closing()
+    world.run(SAVED_S)
+    store.checks.is_closed = store.checks.is_confirmed_by(world["A"])
+    store.ask(ABSENT, GET)
+    world.heal()
+    world.until(lambda: store.checks.is_confirmed_by(world["A"]))
+    return store.judge()
+
+
+@schedule(settings=REPLICA)
+def an_open_backup_is_restored_without_an_open_moment(world: World) -> Findings:
+    """The nodes require access control, and the backup is from before `access on`."""
+    checks, backup = ServingChecks(world), closing.backup_of_a_former_cluster(is_closed=False)
+    checks.is_closed = True
+    for node in world.nodes.values():
+        node.requires_access = True
+        backup.restore(node)
+    world.boot("A")
+    replies = [checks.ask(world["C"], read, ABSENT) for read in READS]
+    world.until(lambda: all(each.is_over for each in replies))
+    closing.apply(world, checks, closing.CLOSE)
+    reply = checks.ask(world["A"], GET, ADMIN)
+    world.until(lambda: reply.is_over)
+    checks.close()
+    return findings(data_lost=not (reply.messages and reply.messages[0].HasField("entry")))
