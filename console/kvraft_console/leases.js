@@ -1,11 +1,11 @@
-// The Leases view: each lease's remaining time, its keys and locks, and revocation.
+// The Leases view: each lease's user and remaining time, its keys and locks, and revocation.
 
 import { isAdmin, partial } from "./access.js";
 import { Problem, call, mutate } from "./api.js";
 import { h, name, reveal, show, table } from "./dom.js";
 import { EVERYTHING } from "./ranges.js";
-import { count, duration, encode, fromBase64, number, percent, toBase64 } from "./text.js";
-import { linkTo, linkToKey, linkToLease, loadPages, more, perform, refresh } from "./view.js";
+import { bytesOf, count, decode, duration, encode, fromBase64, number, percent, textOf, toBase64 } from "./text.js";
+import { filter, linkTo, linkToKey, loadPages, more, perform, refresh } from "./view.js";
 
 const EVERY_MS = 2000;
 const PAGE = 100;
@@ -13,35 +13,53 @@ const PAGE = 100;
 const FEW = 3;
 /** Maximum number of keys listed for a lease. Laying out all 10,000 possible keys would take seconds. */
 const MANY = 500;
+/** Number of concurrent revocations. A browser opens six connections to a node, and the view needs one. */
+const REVOKED_AT_ONCE = 5;
+
+/** Return a function that loads a page of leases, only those of `user` unless it is empty. */
+const pageOf = (user, limit, signal) => async (after) => {
+  const answer = await call("LeaseService/List", { limit, after, user: user || undefined }, signal);
+  if ((answer.user ?? "") !== user) throw new Problem({ detail: "the node is too old to select leases by user" });
+  const rows = answer.leases ?? [];
+  return { rows, next: answer.more ? rows.at(-1).leaseId : undefined };
+};
 
 export function leases(view, given, signal) {
   let pages = 1;
   let places = { at: -Infinity };
-  const page = async (after) => {
-    const answer = await call("LeaseService/List", { limit: PAGE, after }, signal);
-    const rows = answer.leases ?? [];
-    return { rows, next: answer.more ? rows.at(-1).leaseId : undefined };
-  };
+  const user = textOf(decode(given.user ?? "")) ?? given.user;
+  const page = pageOf(user, PAGE, signal);
   const ask = async () => {
     if (Date.now() - places.at > SEARCH_MS) places = await search(signal);
     return { chosen: await describe(given.lease, signal), ...(await loadPages(pages, page)) };
   };
-  const end = async () => {
-    await revoke(given.lease);
+  const ending = (action) => async () => {
+    await action();
     places.at = -Infinity;
     again();
   };
+  const end = ending(() => revoke(given.lease));
+  const endAll = ending(() => revokeAll(user));
   let isOpening = Boolean(given.lease);
   const draw = ({ chosen, rows, next }) => {
     show(
       view,
       h("h1", { key: "title" }, "Leases"),
+      h(
+        "div.tools",
+        { key: "tools" },
+        filter("leases", given, "user", "User"),
+        user &&
+          rows.length > 0 &&
+          isAdmin() &&
+          h("button", { key: "all", type: "button", onclick: endAll }, "Revoke all"),
+      ),
       partial("SEE", EVERYTHING, "leases, keys and locks"),
       given.lease &&
-        h("section.panel", { key: "chosen", tabindex: -1 }, one(given.lease, chosen, places, end)),
+        h("section.panel", { key: "chosen", tabindex: -1 }, one(given, chosen, places, end)),
       rows.length
-        ? all(rows, given.lease, places)
-        : h("p.empty", { key: "none" }, "There are no leases."),
+        ? all(rows, given, places)
+        : h("p.empty", { key: "none" }, user ? "This user has no leases." : "There are no leases."),
       more(next, () => {
         pages += 1;
         again();
@@ -53,8 +71,8 @@ export function leases(view, given, signal) {
   const again = refresh(signal, EVERY_MS, ask, draw);
 }
 
-function one(id, lease, places, end) {
-  const close = h("a.button", { href: linkTo("leases") }, "Close");
+function one({ lease: id, user }, lease, places, end) {
+  const close = h("a.button", { href: linkTo("leases", { user }) }, "Close");
   const title = (...buttons) =>
     h("div.title", { key: "title" }, h("h2", null, `Lease ${id}`), buttons);
   const gone = "This lease has expired or was revoked, and its keys are deleted.";
@@ -63,21 +81,32 @@ function one(id, lease, places, end) {
   const text = `Expires in ${duration(lease.remainingMs)} unless it is renewed. Expiry ${ends.effect}.`;
   return [
     title(isAdmin() && h("button", { type: "button", onclick: end }, "Revoke"), close),
+    lease.user && h("p", { key: "user" }, "Created by ", userOf(lease)),
     h("p", { key: "end" }, text),
     namesOf(ends, ({ bytes, href, badge }) => h("a", { href }, name(bytes), badgeOf(badge))),
   ];
 }
 
-const all = (rows, chosen, { found }) =>
+const userOf = ({ user, userRemoved }) =>
+  user
+    ? [
+        h("a", { href: linkTo("leases", { user: encode(bytesOf(user)) }) }, name(bytesOf(user))),
+        badgeOf(userRemoved && "removed"),
+      ]
+    : "–";
+
+const all = (rows, given, { found }) =>
   table(
-    ["Lease", "Expires in", "Keys", "Locks"],
-    rows.map(({ leaseId, remainingMs, ttlMs, keys }) => {
+    ["Lease", "User", "Expires in", "Keys", "Locks"],
+    rows.map((lease) => {
+      const { leaseId, remainingMs, ttlMs, keys } = lease;
       const left = percent(remainingMs, ttlMs);
       return {
         key: leaseId,
-        chosen: leaseId === chosen,
+        chosen: leaseId === given.lease,
         cells: [
-          h("a.mono", { href: linkToLease(leaseId) }, leaseId),
+          h("a.mono", { href: linkTo("leases", { user: given.user, lease: leaseId }) }, leaseId),
+          userOf(lease),
           [
             duration(remainingMs),
             h("span.soft", null, ` of ${duration(ttlMs)}`),
@@ -200,6 +229,43 @@ const placesOf = ({ holders = [], waiters = [] }) => [...holders, ...waiters];
 const isCut = (lock) => placesOf(lock).length < number(lock.holderCount) + number(lock.waiterCount);
 
 // -- Revoke
+
+/** Revoke the leases of a user after confirmation. Leases that are granted after the preview remain. */
+function revokeAll(user) {
+  let rows;
+  const prepare = async () => {
+    ({ rows } = await loadPages(Infinity, pageOf(user)));
+    if (!rows.length) throw new Problem({ detail: "the user has no leases" });
+    const keys = rows.reduce((sum, lease) => sum + number(lease.keys), 0);
+    const effect = `This revokes ${count(rows.length, "lease")}, deletes ${count(keys, "key")}`;
+    return [
+      h("p", { key: "effect" }, `${effect}, and frees the locks that the leases hold.`),
+      h("p.soft", { key: "wait" }, "Make sure that the user's programs have stopped."),
+    ];
+  };
+  const act = async (waiting) => {
+    let [revoked, keys, failure] = [0, 0, null];
+    const left = rows.values();
+    const work = async () => {
+      for (const { leaseId } of left) {
+        if (failure) return;
+        try {
+          const { deleted } = await mutate("LeaseService/Revoke", { leaseId }, waiting);
+          [revoked, keys] = [revoked + 1, keys + number(deleted)];
+        } catch (problem) {
+          if (problem.reason !== "LEASE_NOT_FOUND") failure = problem;
+        }
+      }
+    };
+    await Promise.all(Array.from({ length: REVOKED_AT_ONCE }, work));
+    const done = `${count(revoked, "lease")} revoked, and ${count(keys, "key")} deleted`;
+    if (!failure) return `${done}.`;
+    failure.message += ` (so far ${done})`;
+    throw failure;
+  };
+  const title = ["Revoke all leases of ", name(bytesOf(user)), "?"];
+  return perform(title, ["Revoke", "Revoking", "completely revoked"], prepare, act);
+}
 
 /**
  * Revoke a lease after confirmation. With `held` (`{ lock, token, owner }`), the lease is revoked only if it still

@@ -117,6 +117,31 @@ def test_who_holds_this_lock(console, visit, kv):
     assert console.text("#cluster") == "shop"
 
 
+def test_the_leases_of_one_user_are_found_and_revoked(console, visit, cluster, kv):
+    user = "<b>leaky</b> & co"
+    kv.access.add_user(user, roles=["prices"])
+    with Client(cluster.endpoints, token=kv.access.create_token(user).secret) as leaky:
+        for _ in range(11):
+            leaky.leases.grant(600)
+        leaky.put("prices/eu/leaked", "", ttl=600)
+    kv.access.remove_user(user)
+    kept = kv.leases.grant(600).lease_id
+    visit("leases", "vera")
+    console.shows(user, "removed", "root", selector="tbody")
+    console.click(user, "tbody")
+    console.page.until("document.querySelectorAll('tbody tr').length === 12")
+    assert "Revoke all" not in controls(console)
+    visit("leases")
+    console.fill("user", user)
+    console.shows("Revoke all")
+    console.click("Revoke all")
+    console.shows(user, "revokes 12 leases, deletes 1 key", selector="dialog")
+    confirm(console, "Revoke", "12 leases revoked, and 1 key deleted")
+    console.shows("This user has no leases")
+    assert [each.lease_id for each in kv.leases.list()] == [kept]
+    kv.leases.revoke(kept)
+
+
 def test_who_changed_this_key_and_restoring_it(console, visit, cluster, tokens, kv):
     kv.put("prices/eu/tea", '{"cents": 150, "unit": "cup"}')
     with Client(cluster.endpoints, token=tokens["alice"]) as alice:

@@ -1,17 +1,26 @@
 """`kvraft lease grant|keepalive|revoke|show|list`."""
 
-from typing import Annotated
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Annotated, Any
 
 import typer
 
 from kvraft.cli.ui.arguments import Fences, IdempotencyKey, fences_in
-from kvraft.cli.ui.exit_status import asking
+from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
-from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_records
+from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_table
 from kvraft.formats.printable import printable
-from kvraft_client.values import LeaseGrant
+from kvraft_client.errors import LeaseNotFound
+from kvraft_client.values import LeaseDescription, LeaseGrant, LeaseSummary
 
 LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
+Owner = Annotated[
+    str | None,
+    typer.Option(help="Only the leases of this user, even if it was removed.", metavar="USER"),
+]
+REVOKED_AT_ONCE = 32
+"""Number of concurrent revocations, so that they share log entries."""
 
 
 app = Commands(name="lease", help="Grant, renew, revoke and inspect leases.")
@@ -50,12 +59,32 @@ def _print_grant(settings: Settings, lease: LeaseGrant, verb: str) -> None:
 @app.client_command("revoke", "kvraft lease revoke 17")
 def revoke(
     settings: Settings,
-    lease_id: LeaseId,
+    lease_id: Annotated[
+        int | None, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)
+    ] = None,
     *,
+    owner: Annotated[
+        str | None,
+        typer.Option(
+            help="Revoke all leases of this user, even if it was removed.", metavar="USER"
+        ),
+    ] = None,
     fence: Fences = [],  # noqa: B006
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Revoke a lease and delete its keys."""
+    """Revoke a lease and delete its keys.
+
+    With --owner, this also frees the user's locks, and deletes the keys that it wrote with a TTL.
+    """
+    if owner is not None and lease_id is None:
+        if idempotency_key is not None:
+            raise typer.BadParameter(
+                "--idempotency-key names one request, so it cannot go with --owner"
+            )
+        _revoke_all(settings, owner, fence)
+        return
+    if owner is not None or lease_id is None:
+        raise typer.BadParameter("give either a lease ID or --owner USER")
     with settings.client() as kv:
         deleted = kv.leases.revoke(
             lease_id, fence=fences_in(fence), idempotency_key=idempotency_key
@@ -67,6 +96,27 @@ def revoke(
     )
 
 
+def _revoke_all(settings: Settings, owner: str, fence: Fences) -> None:
+    fences = fences_in(fence)
+    deleted: dict[int, int] = {}
+
+    def revoke_one(lease: LeaseSummary) -> None:
+        with suppress(LeaseNotFound):
+            deleted[lease.lease_id] = kv.leases.revoke(lease.lease_id, fence=fences)
+
+    with settings.client() as kv:
+        leases = list(kv.leases.list(user=owner))
+        try:
+            with ThreadPoolExecutor(REVOKED_AT_ONCE) as pool:
+                list(pool.map(revoke_one, leases))
+        except BaseException:
+            note(f"at least {len(deleted)} of {len(leases)} leases were revoked before the error")
+            raise
+    keys, plural = sum(deleted.values()), "" if len(deleted) == 1 else "s"
+    done = f"{len(deleted)} lease{plural} of {owner} revoked, {count_of_keys(keys)} deleted"
+    print_done(settings, done, {"user": owner, "lease_ids": sorted(deleted), "deleted": keys})
+
+
 @app.client_command("show", "kvraft lease show 17 -o json")
 def show(settings: Settings, lease_id: LeaseId) -> None:
     """Show the keys of a lease, and the minimum time that remains until the lease expires."""
@@ -75,18 +125,40 @@ def show(settings: Settings, lease_id: LeaseId) -> None:
     if settings.as_json:
         times = {"ttl_ms": lease.ttl_ms, "remaining_ms": lease.remaining_ms}
         keys = [bytes_json("key", key) for key in lease.keys]
-        print_json({"lease_id": lease.lease_id, **times, "keys": keys})
+        print_json({"lease_id": lease.lease_id, **times, "keys": keys, **_user_json(lease)})
         return
     remaining = f"{lease.remaining_ms / 1_000:.15g} of {lease.ttl_ms / 1_000:.15g} s"
-    typer.echo(f"lease {lease.lease_id}: {remaining} remain, {count_of_keys(len(lease.keys))}")
+    of_user = "" if lease.user is None else f" of {printable(_user_text(lease))}"
+    typer.echo(
+        f"lease {lease.lease_id}{of_user}: {remaining} remain, {count_of_keys(len(lease.keys))}"
+    )
     for key in lease.keys:
         typer.echo(f"  {printable(key)}")
 
 
 @app.client_command("list", "kvraft lease list")
-def list_leases(settings: Settings) -> None:
-    """List all leases; `-o json` prints {"leases": [...]}, where `keys` is the number of keys."""
+def list_leases(settings: Settings, *, owner: Owner = None) -> None:
+    """List leases; `-o json` prints {"leases": [...]}, where `keys` is the number of keys.
+
+    A lease that a user has created also has the fields `user` and `user_removed`.
+    """
     with settings.client() as kv:
-        leases = list(kv.leases.list())
+        leases = list(kv.leases.list(user=owner))
+    columns = ("lease_id", "ttl_ms", "remaining_ms", "keys")
     rows = [(each.lease_id, each.ttl_ms, each.remaining_ms, each.keys) for each in leases]
-    print_records(settings, "leases", ("lease_id", "ttl_ms", "remaining_ms", "keys"), rows)
+    pairs = zip(rows, leases, strict=True)
+    if settings.as_json:
+        records = [dict(zip(columns, row, strict=True)) | _user_json(each) for row, each in pairs]
+        print_json({"leases": records})
+    elif any(each.user for each in leases):
+        print_table((*columns, "user"), [(*row, _user_text(each)) for row, each in pairs])
+    else:
+        print_table(columns, rows)
+
+
+def _user_json(lease: LeaseDescription | LeaseSummary) -> dict[str, Any]:
+    return {} if lease.user is None else {"user": lease.user, "user_removed": lease.user_removed}
+
+
+def _user_text(lease: LeaseDescription | LeaseSummary) -> str:
+    return f"{lease.user} (removed)" if lease.user_removed else lease.user or ""

@@ -1,0 +1,10 @@
+"""`--owner` against a node of an older release, which ignores the filter."""
+
+
+def test_an_older_node_cannot_make_the_command_revoke_the_leases_of_all_users(kvraft, node):
+    kvraft("lease", "grant", "10")
+    refused = kvraft("lease", "revoke", "--owner", "shop")
+
+    assert "the node runs a release before 0.5" in refused.stderr
+    assert refused.exit_code != 0
+    assert node.named("Revoke") == []
