@@ -9,10 +9,13 @@ from kvraft.formats.printable import printable
 from kvraft_client.errors import InvalidRequest
 
 __all__ = [
+    "AccessChange",
     "AccessCheck",
     "AccessStatus",
     "CallerRights",
+    "ExpiringToken",
     "Grant",
+    "LeaseQuota",
     "NewToken",
     "Quota",
     "Refusal",
@@ -20,14 +23,16 @@ __all__ = [
     "Role",
     "Token",
     "User",
+    "UserRemoval",
 ]
 
 Mode = Literal["off", "dry-run", "on"]
 RANGED_VERBS = ("read", "write", "lock", "see")
-VERBS = (*RANGED_VERBS, "operate", "admin")
+VERBS = (*RANGED_VERBS, "operate", "backup", "admin")
 _FORMS = (
     "'VERB PREFIX/', 'VERB PREFIX*', 'VERB KEY' or 'VERB from START to END' as one quoted "
-    "argument, for example 'read,write item/'"
+    "argument, for example 'read,write item/'. A target that contains a space needs quotes of its "
+    "own, as in \"read 'my items/'\""
 )
 
 
@@ -37,8 +42,8 @@ class Grant:
 
     Attributes:
         verb: "read" or "write" for keys, "lock" for lock names, "see" for names in listings,
-            "operate" for leadership and members, or "admin" for everything. No verb but "admin"
-            includes another. The last two verbs have no range.
+            "operate" for leadership and members, "backup" for backups, or "admin" for everything.
+            No verb but "admin" includes another. The last three verbs have no range.
         start: The first name of the range.
         end: The first name after the range, or None if the range has no upper bound.
     """
@@ -173,6 +178,19 @@ class Token:
 
 
 @dataclass(frozen=True, slots=True)
+class ExpiringToken:
+    """A token that expires soon, and its user.
+
+    Attributes:
+        user: The user's name.
+        token: The token, without its secret.
+    """
+
+    user: str
+    token: Token
+
+
+@dataclass(frozen=True, slots=True)
 class NewToken:
     """A token that was just created. The store cannot show its secret again.
 
@@ -195,9 +213,12 @@ class User:
         name: The user's name.
         enabled: False if the cluster refuses all of the user's credentials.
         roles: The names of the user's roles.
-        certificate_names: The names in client certificates that identify the user.
+        certificate_names: The names that identify the user as the URI, DNS name or common name of a
+            client certificate.
         has_password: Whether the user can log in with a password.
-        tokens: The user's tokens, including expired ones.
+        tokens: The user's tokens, including those that have expired recently.
+        common_names: The names that identify the user only as the common name of a certificate. A
+            user that is added through etcd's API gets its own name here.
     """
 
     name: str
@@ -206,6 +227,34 @@ class User:
     certificate_names: tuple[str, ...]
     has_password: bool
     tokens: tuple[Token, ...]
+    common_names: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class AccessChange:
+    """The result of a change that can take rights or credentials away.
+
+    Attributes:
+        warning: A human-readable warning if the change has removed the last administrator
+            credential that never expires. Otherwise an empty string.
+    """
+
+    warning: str
+
+
+@dataclass(frozen=True, slots=True)
+class UserRemoval:
+    """The result of removing a user.
+
+    Attributes:
+        warning: As in `AccessChange`.
+        lease_count: The number of the user's leases that remain until they expire or are revoked.
+        lease_ids: The lowest 100 IDs of these leases.
+    """
+
+    warning: str
+    lease_count: int
+    lease_ids: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +286,9 @@ class AccessStatus:
         admins: The enabled users that have the right `admin` and a credential.
         obstacles: The reasons why this client could not switch access control on now.
         pending_members: In the mode "on", the members that have not confirmed that they enforce it.
+        admins_expire: The time at which the last credential of `admins` expires, or None if one of
+            them never expires.
+        expiring_tokens: The first 100 of the tokens for which `kvraft status` warns of an expiry.
     """
 
     mode: Mode
@@ -244,6 +296,8 @@ class AccessStatus:
     admins: tuple[str, ...]
     obstacles: tuple[str, ...]
     pending_members: tuple[str, ...] = ()
+    admins_expire: datetime | None = None
+    expiring_tokens: tuple[ExpiringToken, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,3 +374,18 @@ class Quota:
     used_keys: int
     used_bytes: int
     counting: bool
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseQuota:
+    """A limit on the leases of one user, with the current usage.
+
+    Attributes:
+        user: The user's name.
+        max_leases: The maximum number of leases.
+        used_leases: The current number of leases.
+    """
+
+    user: str
+    max_leases: int
+    used_leases: int

@@ -55,14 +55,20 @@ def time_from(unix_ms: int) -> datetime | None:
     return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=unix_ms) if unix_ms else None
 
 
+def token_from(message: access_pb2.TokenSummary) -> Token:
+    created, expires = time_from(message.created_unix_ms), time_from(message.expires_unix_ms)
+    return Token(message.token_id, message.label, created, expires)
+
+
 def user_from(message: access_pb2.User) -> User:
-    tokens = tuple(
-        Token(it.token_id, it.label, time_from(it.created_unix_ms), time_from(it.expires_unix_ms))
-        for it in message.tokens
-    )
-    roles, certificate_names = tuple(message.roles), tuple(message.certificate_names)
     return User(
-        message.name, message.enabled, roles, certificate_names, message.has_password, tokens
+        message.name,
+        message.enabled,
+        tuple(message.roles),
+        tuple(message.certificate_names),
+        message.has_password,
+        tuple(map(token_from, message.tokens)),
+        tuple(message.common_names),
     )
 
 

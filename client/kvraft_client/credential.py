@@ -1,11 +1,13 @@
 """A client's token, or its user name and password, from the arguments or the environment."""
 
+import json
 import os
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kvraft.formats.tokens import bare_token
 from kvraft_client.arguments import SWITCH_WORDS
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.port_check import host_and_port
@@ -144,6 +146,9 @@ def _allows_cleartext(given: object) -> bool:
 def read_secret(kind: str, file: File) -> str:
     """Return the text of a token or password file, without its final line break.
 
+    The file may have a byte order mark, and be in UTF-16. A token loses the blank space around it,
+    but a password does not.
+
     The errors name a file only if it exists, because the path may be a secret given by mistake.
     """
     try:
@@ -153,11 +158,14 @@ def read_secret(kind: str, file: File) -> str:
         named = f" {file}" if os.path.lexists(file) else ""
         why = getattr(error, "strerror", None) or "the path is invalid"
         raise InvalidRequest(f"cannot read the {kind} file{named}: {why}") from None
-    text = data.decode("utf-8-sig", errors="replace").rstrip("\r\n")
+    text = data.decode(json.detect_encoding(data), errors="replace")
+    text = bare_token(text) if kind == "token" else text.rstrip("\r\n")
     if not text.strip():
         raise InvalidRequest(f"the {kind} file {file} is empty: write the {kind} into it")
     if len(data) > SECRET_BYTES or "\n" in text or "\ufffd" in text:
-        raise InvalidRequest(f"the {kind} file {file} must contain only one short line of UTF-8")
+        raise InvalidRequest(
+            f"the {kind} file {file} must contain only one short line of UTF-8 or UTF-16"
+        )
     return text
 
 
@@ -167,7 +175,7 @@ def _token_in(file: Path) -> str:
 
 def _checked(token: str) -> str:
     """Return a token without surrounding whitespace. gRPC's own error would show a bad token."""
-    token = token.strip()
+    token = bare_token(token)
     if len(token) > SECRET_BYTES or not _TOKEN.fullmatch(token):
         raise InvalidRequest(
             "the token is malformed: it must be one word of ASCII characters, exactly as "

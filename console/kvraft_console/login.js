@@ -1,9 +1,12 @@
 // Logging in with a name and password or with a token, and logging out.
 
 import { identify, session } from "./access.js";
-import { Problem, call, setToken, token } from "./api.js";
+import { Problem, call, outcomeOf, setToken, token } from "./api.js";
 import { choose, h, show } from "./dom.js";
 import { forgetDrafts, hasDrafts } from "./drafts.js";
+
+/** The prefix of a login that a logout ends. A token that the user has pasted remains valid. */
+const REVOCABLE = "kvr_session_";
 
 /** Render the login form in `view`. `done` is called when the node has accepted the credential. */
 export function login(view, done) {
@@ -29,7 +32,7 @@ export function login(view, done) {
         h("button.primary", { disabled: isBusy }, "Log in"),
         h("button", { type: "button", onclick: turn }, usesToken ? "Use a password" : "Use a token"),
       ),
-      h("p.note", { key: "note" }, "The login lasts until you log out or close this tab."),
+      h("p.note", { key: "note" }, "Log out to end the login. Closing this tab only forgets it."),
     );
   const turn = () => {
     usesToken = !usesToken;
@@ -55,7 +58,7 @@ export function login(view, done) {
 
 async function tokenOf(user, password) {
   setToken("");
-  return (await call("AccessService/Login", { user, password })).token;
+  return (await call("AccessService/Login", { user, password, revocable: true })).token;
 }
 
 /** Send a token with all further requests, unless the node rejects it. */
@@ -72,10 +75,25 @@ async function use(text) {
   throw new Problem({ detail: "the token is unknown, expired or revoked" });
 }
 
-/** Discard the token and everything that the tab has loaded with it. */
+/** End the tab's login in the cluster, and return whether the tab may discard its token. */
+async function endLogin() {
+  if (!token().startsWith(REVOCABLE)) return true;
+  try {
+    await call("AccessService/Logout");
+    return true;
+  } catch (problem) {
+    if (!(problem instanceof Problem)) throw problem;
+    if (problem.reason === "UNAUTHENTICATED") return true; // the login has already ended
+    const text = `${outcomeOf(problem, "ended")} If this tab forgets the login, a copy of its token may stay valid.`;
+    return Boolean(await choose("The login may still be valid", h("p", null, text), { delete: "Forget the login" }));
+  }
+}
+
+/** End the login, and discard the token and everything that the tab has loaded with it. */
 export async function logout() {
   const text = "Logging out discards the text that you have not saved.";
   if (hasDrafts() && !(await choose("Log out?", h("p", null, text), { delete: "Log out" }))) return;
+  if (!(await endLogin())) return;
   forgetDrafts();
   setToken("");
   location.reload();

@@ -1,8 +1,8 @@
 """AccessService: users, roles, tokens, quotas and the access mode."""
 
-import secrets
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -12,6 +12,7 @@ from kvraft.api.access_messages import (
     grants_of,
     quota_message,
     role_message,
+    token_message,
     user_message,
 )
 from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall
@@ -28,6 +29,7 @@ from kvraft.core.access_commands import (
     AddUser,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
     Grant,
@@ -35,6 +37,7 @@ from kvraft.core.access_commands import (
     Password,
     RevokeToken,
     SetAccess,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
     Verb,
@@ -43,19 +46,27 @@ from kvraft.core.access_commands import (
 from kvraft.core.access_validation import access_refusal
 from kvraft.core.commands import Command, Outcome, Reason, Request
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult
+from kvraft.core.results import AccessResult, RemovalResult, TokenResult
 from kvraft.core.rights import described
 from kvraft.core.validation import not_within
 from kvraft.core.versions import ACCESS_SINCE
+from kvraft.formats.tokens import new_token
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import access_pb2 as pb
 
-TOKEN_PREFIX: Final = "kvr_"  # noqa: S105 - lets secret scanners recognize a token
-TOKEN_BYTES: Final = 32
 TOKEN_TTL_MAX_MS: Final = 100 * 365 * 86_400_000
 PAGE_BYTES: Final = 1 << 18
 """A page of users, roles or quotas ends with the item that takes it above this size."""
+EXPIRING_TOKENS: Final = 100
+"""Maximum number of tokens in the access status."""
+CONFIRMATION_S: Final = 2.0
+"""Time for which a switch to ON waits for the members to confirm that they enforce it."""
+CONFIRMATION_POLL_S: Final = 0.02
+LAST_PERMANENT_ADMIN: Final = (
+    "no administrator has a credential without an expiry any more, so only a recovery token will "
+    "help after the last one has expired; create one with `kvraft token create USER`"
+)
 _MODES: Final = {each.value: each for each in Mode}
 
 Item = TypeVar("Item")
@@ -72,8 +83,15 @@ class AccessService:
     # -- The caller
 
     async def Login(self, request: pb.LoginRequest, context: RequestContext) -> pb.LoginResponse:
-        token = await self._logins.login(self._gateway, context, request.user, request.password)
+        token = await self._logins.login(
+            self._gateway, context, request.user, request.password, is_revocable=request.revocable
+        )
         return self._with_header(pb.LoginResponse(token=token))
+
+    async def Logout(self, request: pb.LogoutRequest, context: RequestContext) -> pb.LogoutResponse:
+        del request
+        ended = await self._logins.logout(self._gateway, context)
+        return self._with_header(pb.LogoutResponse(ended=ended))
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: RequestContext) -> pb.WhoAmIResponse:
         del request
@@ -82,7 +100,10 @@ class AccessService:
         if context.credential.kind == "token":
             await self._keeper.require(context, ANY_USER)
         access = self._node.machine.access
-        response = self._with_header(pb.WhoAmIResponse(mode=f"ACCESS_MODE_{access.mode.name}"))
+        response = self._with_header(
+            pb.WhoAmIResponse(mode=f"ACCESS_MODE_{self._keeper.mode.name}")
+        )
+        response.cluster_version = self._node.machine.version
         if (caller := self._keeper.caller(context)) is None:
             return response
         user = access.users.get(caller.user)
@@ -101,7 +122,9 @@ class AccessService:
         roles, certificates = tuple(request.roles), tuple(request.certificate_names)
         return self._change(request, AddUser(request.name, roles, certificates))
 
-    def update_user(self, request: pb.UpdateUserRequest) -> CommandCall[pb.UpdateUserResponse]:
+    async def UpdateUser(
+        self, request: pb.UpdateUserRequest, context: RequestContext
+    ) -> pb.UpdateUserResponse:
         command = ChangeUser(
             request.name,
             enabled=request.enabled if request.HasField("enabled") else None,
@@ -110,16 +133,24 @@ class AccessService:
             add_certificates=tuple(request.add_certificate_names),
             remove_certificates=tuple(request.remove_certificate_names),
         )
-        return self._change(request, command)
+        return await self._reduce(context, _identified(request, command), pb.UpdateUserResponse())
 
-    def remove_user(self, request: pb.RemoveUserRequest) -> CommandCall[pb.RemoveUserResponse]:
-        return self._change(request, DeleteUser(request.name))
+    async def RemoveUser(
+        self, request: pb.RemoveUserRequest, context: RequestContext
+    ) -> pb.RemoveUserResponse:
+        return await self._reduce(
+            context, _identified(request, DeleteUser(request.name)), pb.RemoveUserResponse()
+        )
 
     def list_users(self, request: pb.ListUsersRequest) -> ReadCall[pb.ListUsersResponse]:
         def write(response: pb.ListUsersResponse, machine: StateMachine) -> None:
             users = machine.access.users
             later = (users[name] for name in sorted(users) if name > request.after)
-            response.more = _fill_page(self._with_header(response).users, later, user_message)
+            quotas = {each.user: each for each in machine.lease_quotas()}
+            page = self._with_header(response).users
+            response.more = _fill_page(
+                page, later, lambda it: user_message(it, quotas.get(it.name))
+            )
 
         return ReadCall(write)
 
@@ -130,16 +161,18 @@ class AccessService:
         if request.HasField("password"):
             password = await self._logins.hash(context, request.password)
         command = ChangeUser(request.user, password=password, remove_password=password is None)
-        response = pb.SetPasswordResponse()
-        self._write(response, await self.calls.submit(self.calls.step_of(context), command))
-        return response
+        return await self._reduce(self.calls.step_of(context), command, pb.SetPasswordResponse())
 
     def create_token(self, request: pb.CreateTokenRequest) -> CommandCall[pb.CreateTokenResponse]:
-        expires_unix_ms = 0
         if request.HasField("ttl_ms"):
             require(not_within("ttl_ms", request.ttl_ms, TOKEN_TTL_MAX_MS))
-            expires_unix_ms = self._node.unix_ms() + request.ttl_ms
-        token = TOKEN_PREFIX + secrets.token_hex(TOKEN_BYTES)
+        if request.token_sha256:
+            command = CreateToken(request.user, request.token_sha256, request.label, request.ttl_ms)
+            return CommandCall(_identified(request, command), self._write_token)
+        if request.HasField("identity"):
+            raise invalid("identity: needs `token_sha256`, because no retry could return the token")
+        token = new_token()
+        expires_unix_ms = self._node.unix_ms() + request.ttl_ms if request.ttl_ms else 0
 
         def write(response: pb.CreateTokenResponse, answer: Answer | Denied) -> None:
             response.token_id = self.calls.result_of(response.header, answer, AccessResult).token_id
@@ -148,23 +181,41 @@ class AccessService:
         digest = token_digest(token.encode())
         return CommandCall(AddToken(request.user, digest, request.label, expires_unix_ms), write)
 
-    def revoke_token(self, request: pb.RevokeTokenRequest) -> CommandCall[pb.RevokeTokenResponse]:
-        return self._change(request, RevokeToken(request.token_id))
+    def _write_token(self, response: pb.CreateTokenResponse, answer: Answer | Denied) -> None:
+        result = self.calls.result_of(response.header, answer, TokenResult)
+        response.token_id, response.expires_unix_ms = result.token_id, result.expires_unix_ms
+
+    async def RevokeToken(
+        self, request: pb.RevokeTokenRequest, context: RequestContext
+    ) -> pb.RevokeTokenResponse:
+        return await self._reduce(
+            context, _identified(request, RevokeToken(request.token_id)), pb.RevokeTokenResponse()
+        )
 
     # -- Roles
 
-    def set_role(self, request: pb.SetRoleRequest) -> CommandCall[pb.SetRoleResponse]:
-        return self._change(
-            request, SetRole(request.name, _new_grants(request.name, request.grants))
+    async def SetRole(
+        self, request: pb.SetRoleRequest, context: RequestContext
+    ) -> pb.SetRoleResponse:
+        return await self._reduce(
+            context,
+            _identified(request, SetRole(request.name, _new_grants(request.name, request.grants))),
+            pb.SetRoleResponse(),
         )
 
-    def update_role(self, request: pb.UpdateRoleRequest) -> CommandCall[pb.UpdateRoleResponse]:
+    async def UpdateRole(
+        self, request: pb.UpdateRoleRequest, context: RequestContext
+    ) -> pb.UpdateRoleResponse:
         added = _new_grants(request.name, request.add_grants)
         command = ChangeRole(request.name, added, grants_of(request.remove_grants))
-        return self._change(request, command)
+        return await self._reduce(context, _identified(request, command), pb.UpdateRoleResponse())
 
-    def remove_role(self, request: pb.RemoveRoleRequest) -> CommandCall[pb.RemoveRoleResponse]:
-        return self._change(request, DeleteRole(request.name))
+    async def RemoveRole(
+        self, request: pb.RemoveRoleRequest, context: RequestContext
+    ) -> pb.RemoveRoleResponse:
+        return await self._reduce(
+            context, _identified(request, DeleteRole(request.name)), pb.RemoveRoleResponse()
+        )
 
     def list_roles(self, request: pb.ListRolesRequest) -> ReadCall[pb.ListRolesResponse]:
         def write(response: pb.ListRolesResponse, machine: StateMachine) -> None:
@@ -200,7 +251,17 @@ class AccessService:
         response = pb.SetAccessModeResponse()
         command = _identified(request, SetAccess(mode))
         self._write(response, await self.calls.submit(context, command))
+        if mode is Mode.ON:
+            response.pending_members.extend(await self._unconfirmed(context))
         return response
+
+    async def _unconfirmed(self, context: RequestContext) -> list[str]:
+        """Wait briefly for all members to enforce the mode ON, and return those that do not."""
+        node = self._node
+        until = min(node.now() + CONFIRMATION_S, context.deadline(self.calls.limits))
+        while (pending := node.unconfirmed_members()) and node.now() < until:  # noqa: ASYNC110 - confirmations have no event
+            await asyncio.sleep(CONFIRMATION_POLL_S)
+        return pending
 
     async def AccessStatus(
         self, request: pb.AccessStatusRequest, context: RequestContext
@@ -208,14 +269,18 @@ class AccessService:
         del request
 
         def view(machine: StateMachine) -> pb.AccessStatusResponse:
-            access, now = machine.access, self._node.unix_ms()
+            access, now, expiries = machine.access, self._node.unix_ms(), self._node.expiries()
             usable = (each for each in access.users.values() if each.is_usable(now))
             response = pb.AccessStatusResponse(
                 mode=f"ACCESS_MODE_{access.mode.name}",
                 users=len(access.users),
                 admins=sorted(each.name for each in usable if access.rights_of(each).is_admin),
                 obstacles=self._obstacles(context, machine),
+                pending_members=self._node.unconfirmed_members() if access.mode is Mode.ON else (),
+                admins_expire_unix_ms=expiries.admin_unix_ms,
             )
+            for user, token in expiries.due(now)[:EXPIRING_TOKENS]:
+                response.expiring_tokens.add(user=user.name, token=token_message(token))
             return self._with_header(response)
 
         return await self._gateway.view(context, view)
@@ -266,6 +331,41 @@ class AccessService:
 
         return ReadCall(write)
 
+    def set_lease_quota(
+        self, request: pb.SetLeaseQuotaRequest
+    ) -> CommandCall[pb.SetLeaseQuotaResponse]:
+        max_leases = request.max_leases if request.HasField("max_leases") else None
+        return self._change(request, SetLeaseQuota(request.user, max_leases))
+
+    # -- Changes
+
+    async def _reduce(
+        self, context: RequestContext, command: Command, response: Response
+    ) -> Response:
+        """Make a change that can take rights or credentials away, and report what remains."""
+        had_admin = await self._has_permanent_admin()
+        answer = await self.calls.submit(context, command)
+        fields = cast("Any", response)
+        result = self.calls.result_of(fields.header, answer, AccessResult)
+        if isinstance(result, RemovalResult):
+            fields.lease_count = result.lease_count
+            fields.lease_ids.extend(result.lease_ids)
+        if had_admin and not await self._has_permanent_admin():
+            fields.warning = LAST_PERMANENT_ADMIN
+        return response
+
+    async def _has_permanent_admin(self) -> bool:
+        """Return whether an enabled administrator has a credential that never expires."""
+        if self._node.quorum_reachable():
+            await self._keeper.catch_up()
+        access = self._node.machine.access
+        return any(
+            user.enabled
+            and any(not each.expires_unix_ms for each in user.credentials)
+            and access.rights_of(user).is_admin
+            for user in access.users.values()
+        )
+
     def _change(self, request: Any, command: AccessCommand) -> CommandCall[Any]:
         return CommandCall(_identified(request, command), self._write)
 
@@ -277,18 +377,13 @@ class AccessService:
         return response
 
     AddUser = Answering(add_user, pb.AddUserResponse)
-    UpdateUser = Answering(update_user, pb.UpdateUserResponse)
-    RemoveUser = Answering(remove_user, pb.RemoveUserResponse)
     ListUsers = Answering(list_users, pb.ListUsersResponse)
     CreateToken = Answering(create_token, pb.CreateTokenResponse)
-    RevokeToken = Answering(revoke_token, pb.RevokeTokenResponse)
-    SetRole = Answering(set_role, pb.SetRoleResponse)
-    UpdateRole = Answering(update_role, pb.UpdateRoleResponse)
-    RemoveRole = Answering(remove_role, pb.RemoveRoleResponse)
     ListRoles = Answering(list_roles, pb.ListRolesResponse)
     CheckAccess = Answering(check_access, pb.CheckAccessResponse)
     SetQuota = Answering(set_quota, pb.SetQuotaResponse)
     ListQuotas = Answering(list_quotas, pb.ListQuotasResponse)
+    SetLeaseQuota = Answering(set_lease_quota, pb.SetLeaseQuotaResponse)
 
 
 def _identified(request: Any, command: AccessCommand) -> Command:

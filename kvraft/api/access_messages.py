@@ -4,12 +4,12 @@ from collections.abc import Iterable, Sequence
 
 from kvraft.api.errors import invalid, require
 from kvraft.api.requests import no_choice
-from kvraft.core.access import BUILT_IN_ROLES, User
+from kvraft.core.access import BUILT_IN_ROLES, Credential, User
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.field_checks import too_many
 from kvraft.core.limits import GRANTS_PER_ROLE
 from kvraft.core.prefixes import prefix_end
-from kvraft.core.quotas import Quota
+from kvraft.core.quotas import LeaseQuota, Quota
 from kvraft.core.rights import UNRANGED
 from kvraft.v1 import access_pb2, kv_pb2
 
@@ -61,24 +61,30 @@ def role_message(name: str, grants: Iterable[Grant]) -> access_pb2.AccessRole:
     )
 
 
-def user_message(user: User) -> access_pb2.User:
-    tokens = (
-        access_pb2.TokenSummary(
-            token_id=each.credential_id,
-            label=each.name,
-            created_unix_ms=each.created_unix_ms,
-            expires_unix_ms=each.expires_unix_ms,
-        )
-        for each in user.tokens
+def token_message(token: Credential) -> access_pb2.TokenSummary:
+    return access_pb2.TokenSummary(
+        token_id=token.credential_id,
+        label=token.name,
+        created_unix_ms=token.created_unix_ms,
+        expires_unix_ms=token.expires_unix_ms,
     )
-    return access_pb2.User(
+
+
+def user_message(user: User, quota: LeaseQuota | None) -> access_pb2.User:
+    message = access_pb2.User(
         name=user.name,
         enabled=user.enabled,
         roles=user.roles,
         certificate_names=user.certificates,
+        common_names=user.common_names,
         has_password=user.password is not None,
-        tokens=tokens,
+        tokens=map(token_message, user.tokens),
     )
+    if quota is not None:
+        message.lease_quota.CopyFrom(
+            access_pb2.LeaseQuota(max_leases=quota.max_leases, used_leases=quota.used)
+        )
+    return message
 
 
 def quota_message(quota: Quota) -> access_pb2.Quota:

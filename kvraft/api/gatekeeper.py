@@ -17,11 +17,11 @@ from kvraft.api.errors import CallError, denied_error
 from kvraft.api.needs import ANY_USER, PUBLIC, START
 from kvraft.api.refusals import Refusal, Refusals
 from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
-from kvraft.core.commands import As, Command, Outcome, Reason
+from kvraft.core.commands import Command, Outcome, Reason
 from kvraft.core.results import Refused
 from kvraft.core.rights import NO_CREDENTIAL, Denial, Rights
 from kvraft.core.versions import ACCESS_SINCE
-from kvraft.replica.credentials import Credential, Need, Permit
+from kvraft.replica.credentials import Credential, LoginKind, Need, Permit
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
 from kvraft.replica.retries import Cancellable
@@ -250,16 +250,18 @@ class Submission:
         node, credential, command = self._keeper.node, self._context.credential, self._command
         machine = node.machine
         access = machine.access
-        caller = credential.caller(access)
-        rights = None if caller is None else access.rights(caller)
-        is_locked = node.serving.is_locked
-        if (
-            rights is not None
-            and not (rights.expires_unix_ms and rights.expires_unix_ms <= node.unix_ms())
-            and (credential.is_recovery or not is_locked)
-        ):
+        if credential.login is not None and credential.login.kind is LoginKind.REVOCABLE:
+            # `apply` sees only the password behind a login, so it cannot notice a logout.
+            if not self._is_current:
+                self._catch_up()
+                return
+            if failure is not None:
+                self._done(unverified(failure))
+                return
+        is_valid = credential.rights(access, node.unix_ms) is not None
+        if is_valid and (credential.is_recovery or not node.serving.is_locked):
             if machine.version >= ACCESS_SINCE:  # the recovery token is valid in every version
-                command = As(caller, command)  # type: ignore[arg-type]  # handlers never wrap
+                command = credential.wrap(access, command)  # type: ignore[arg-type]  # handlers never wrap
         elif (mode := node.serving.mode) is Mode.ON or (mode is Mode.DRY_RUN and credential.proofs):
             if not self._is_current:
                 self._catch_up()

@@ -27,7 +27,8 @@ from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason,
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
-from kvraft.replica.credentials import ABSENT, Credential, Need
+from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Need
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Denied, Done
@@ -86,7 +87,23 @@ class Gateway:
             raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
         if credential == self.gatekeeper.recovery:
             credential = self.gatekeeper.recovering(caller)
+        elif credential.login is not None or credential.is_derived:
+            credential = self.admitted(credential)
         return RequestContext(caller, cluster, self.now(), timeout, metadata, credential, method)
+
+    def admitted(self, credential: Credential) -> Credential:
+        """Return the credential for a new call. A login's lifetime is judged at this moment.
+
+        Until the cluster can store logins, the token that is derived from a password is all that a
+        login can return. Afterwards, that token would bypass the lifetime.
+        """
+        node = self._node
+        if credential.login is not None:
+            return credential.for_new_call(node.machine.access, node.unix_ms)
+        if credential.is_derived and self._limits.login_ttl_s:
+            is_old = node.machine.version < LIFE_CYCLES_SINCE and self._serving.has_caught_up
+            return credential if is_old else OUTLIVED
+        return credential
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Replicate and apply a command, then call `done` with the result.

@@ -4,16 +4,21 @@ from collections.abc import Callable
 from functools import partial
 
 from kvraft.api.audit import OK, Event, outcome_of
+from kvraft.api.calls import future_of
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.errors import CallError, denied_error, refused_error
 from kvraft.api.gateway import Gateway
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.needs import PUBLIC
 from kvraft.api.passwords import Passwords
 from kvraft.core.access import Access
-from kvraft.core.access_commands import Password
+from kvraft.core.access_commands import AddLogin, EndLogin, LoginCommand, Password, token_digest
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.credentials import Credential
+from kvraft.core.results import Refused
+from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.formats.tokens import bare_token, new_token
+from kvraft.replica.credentials import Credential, LoginKind
+from kvraft.replica.outcomes import Answer, Denied
 
 
 class Logins:
@@ -30,7 +35,13 @@ class Logins:
         return await self.passwords.hash(password)
 
     async def login(
-        self, gateway: Gateway, context: RequestContext, name: str, password: str
+        self,
+        gateway: Gateway,
+        context: RequestContext,
+        name: str,
+        password: str,
+        *,
+        is_revocable: bool = False,
     ) -> str:
         """Return a token for a user's password, or for one of its tokens in place of the password.
 
@@ -47,30 +58,71 @@ class Logins:
             method=context.method,
         )
         try:
-            token = await self._token(gateway, context, access, name, password)
+            token = bare_token(password)
+            given = gateway.admitted(Credential.of_token(token.encode()))
+            if gateway.gatekeeper.user(context._replace(credential=given)) != name or not name:
+                token = await self._derived(gateway, context, access, name, password)
+                token = await self._issued(gateway, context, token, is_revocable=is_revocable)
         except BaseException as error:
             record(outcome_of(error))
             raise
         record(OK)
         return token
 
-    async def _token(
+    async def logout(self, gateway: Gateway, context: RequestContext) -> bool:
+        """End the caller's login if it is revocable, and return whether it was."""
+        login = context.credential.login
+        if login is None or login.kind is not LoginKind.REVOCABLE:
+            return False
+        await self._apply(gateway, context, EndLogin(login.digest))
+        return True
+
+    async def _derived(
         self, gateway: Gateway, context: RequestContext, access: Access, name: str, password: str
     ) -> str:
-        def is_valid(token: bytes) -> bool:
-            rights = gateway.gatekeeper.rights(
-                context._replace(credential=Credential.of_token(token))
-            )
-            return rights is not None and rights.user == name
-
-        if is_valid(password.encode()):
-            return password
+        """Check a password, and return the token that is derived from it."""
         user = access.users.get(name)
         known = user.password if user is not None and user.enabled else None
         stored = None if known is None else Password(known.salt, known.digest)
-        wait_s = context.deadline(self._limits) - gateway.now()
+        wait_s = self._limits.deadline_max_ms / 1000
+        if context.timeout is not None:
+            wait_s = context.deadline(self._limits) - gateway.now()
         token = await self.passwords.verify(context.caller, name, password, stored, wait_s)
-        if token is None or not is_valid(token):  # the user may have changed during the check
+        # The user may have changed during the check.
+        if token is None or gateway.gatekeeper.user(_bearing(context, token)) != name:
             text = "cannot log in, because the user name or the password is wrong"
             raise CallError(Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED, text)
         return token.decode()
+
+    async def _issued(
+        self, gateway: Gateway, context: RequestContext, derived: str, *, is_revocable: bool
+    ) -> str:
+        """Store a login that must be able to end, and return its token. Others get `derived`."""
+        node, ttl_s = gateway.gatekeeper.node, self._limits.login_ttl_s
+        if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
+            return derived
+        token = new_token(LoginKind.REVOCABLE if is_revocable else LoginKind.TIMED)
+        expires_unix_ms = node.unix_ms() + round(ttl_s * 1000) if ttl_s else 0
+        now = gateway.now()  # the password's check may have used up the default deadline
+        step = context._replace(received_at=now, timeout=context.remaining(now))
+        command = AddLogin(token_digest(token.encode()), expires_unix_ms)
+        await self._apply(gateway, _bearing(step, derived.encode()), command)
+        return token
+
+    async def _apply(
+        self, gateway: Gateway, context: RequestContext, command: LoginCommand
+    ) -> None:
+        """Submit a command, and once more after an unknown outcome, which a failover can cause."""
+        submit = partial(gateway.submit, context, command)
+        answer: Answer | Denied = await future_of(submit)
+        if isinstance(answer, Denied) and answer.outcome is Outcome.UNKNOWN:
+            again: Answer | Denied = await future_of(submit)
+            answer = again if isinstance(again, Answer) else answer
+        if isinstance(answer, Denied):
+            raise denied_error(answer)
+        if isinstance(answer.result, Refused):
+            raise refused_error(answer.result)
+
+
+def _bearing(context: RequestContext, token: bytes) -> RequestContext:
+    return context._replace(credential=Credential.of_token(token))

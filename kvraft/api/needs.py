@@ -24,6 +24,7 @@ def _public(_machine: StateMachine, _rights: Rights) -> None:
 
 ADMIN: Final = Grant(Verb.ADMIN)
 OPERATE: Final = Grant(Verb.OPERATE)
+BACKUP: Final = Grant(Verb.BACKUP)
 START: Final = all_of([OPERATE])
 """The need of the calls that let a node without a quorum start voting. Unlike OPERATE, it is judged
 by the local state even on a node that has never caught up.
@@ -97,8 +98,13 @@ _ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
         "Begin ConfirmMove": START,
         "TransferLeadership HoldUpgrade StateHash": OPERATE,
         "SetLimits SetInvariant GuardPrefix": PER_REQUEST,
+        "Snapshot": BACKUP,
     },
-    "kvraft.v1.AccessService": {"Login WhoAmI": PUBLIC},
+    "kvraft.v1.AccessService": {
+        "Login WhoAmI": PUBLIC,
+        "Logout": ANY_USER,
+        "UpdateUser RemoveUser RevokeToken SetRole UpdateRole RemoveRole": PER_REQUEST,
+    },
     "etcdserverpb.KV": {"RangeStream": PER_REQUEST},
     "etcdserverpb.Watch": {"Watch": PER_REQUEST},
     "etcdserverpb.Lease": {"LeaseKeepAlive": PER_REQUEST},
@@ -109,6 +115,7 @@ _ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
     "etcdserverpb.Maintenance": {
         "Status Alarm": ANY_USER,
         "Defragment Hash HashKV MoveLeader Downgrade": OPERATE,
+        "Snapshot": BACKUP,
     },
     "etcdserverpb.Auth": {"Authenticate AuthStatus": PUBLIC, "UserGet RoleGet": PER_REQUEST},
     "v3lockpb.Lock": {"Lock Unlock": PER_REQUEST},

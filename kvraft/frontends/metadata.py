@@ -40,7 +40,7 @@ def certificate_of(transport: asyncio.BaseTransport) -> Credential:
     names = [name for wanted in ("URI", "DNS") for kind, name in others if kind == wanted]
     subject = (pair for part in certificate.get("subject", ()) for pair in part)
     common = [name for kind, name in subject if kind == "commonName"]
-    return Credential.of_certificate(names + common[:1])
+    return Credential.of_certificate(names, common)
 
 
 def context_of(  # noqa: PLR0917 - the parts of a call

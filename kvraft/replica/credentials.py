@@ -1,9 +1,10 @@
 """What a client has presented, what its request needs, and the check of one against the other."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from enum import StrEnum
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from kvraft.core.access import Access
+from kvraft.core.access import Access, CommonName, Proof
 from kvraft.core.access_commands import RECOVERY, Caller, Grant, Mode, token_digest
 from kvraft.core.commands import As, BareCommand, Command, Reason
 from kvraft.core.field_checks import shown
@@ -28,8 +29,67 @@ UNKNOWN_TOKEN: Final = Denial(
 )
 
 
+ENDED_LOGIN: Final = Denial(
+    Refused(
+        Reason.UNAUTHENTICATED,
+        "the login is not valid: its lifetime is over, it was logged out, or its user or password"
+        " has changed; log in again",
+    )
+)
+
+
 def no_clock() -> int:
     return 0
+
+
+class LoginKind(StrEnum):
+    """The kinds of tokens that a login returns. The values are the tokens' prefixes."""
+
+    DERIVED = "kvr_login_"
+    """Derived from the password, and valid as long as the password. The login writes nothing."""
+    TIMED = "kvr_timed_"
+    """Stored with an expiry. A call or stream that starts before the expiry continues after it."""
+    REVOCABLE = "kvr_session_"
+    """Stored until its logout or its expiry, either of which also ends its streams."""
+
+
+_LOGIN_KINDS: Final = {each.encode(): each for each in LoginKind}
+
+
+class LoginUse:
+    """The token of a login, as one call or stream uses it."""
+
+    __slots__ = ("_admitted", "digest", "kind")
+
+    def __init__(self, kind: LoginKind, digest: bytes) -> None:
+        self.kind, self.digest = kind, digest
+        self._admitted: Caller | None = None
+        """The caller of a timed login that was found valid. The store forgets expired logins."""
+
+    def caller(self, access: Access, unix_ms: UnixClock) -> Caller | None:
+        """Return the user and the password behind a stored login, unless the login has ended."""
+        if self._admitted is not None:
+            return self._admitted
+        login = access.login(self.digest)
+        if login is None or 0 < login.expires_unix_ms <= unix_ms():
+            return None
+        if self.kind is LoginKind.TIMED:
+            self._admitted = login.caller
+        return login.caller
+
+    def holder(self, access: Access) -> Caller | None:
+        """Like `caller`, but also for an expired login that the store still knows."""
+        login = access.login(self.digest)
+        return self._admitted if login is None else login.caller
+
+    def again(self) -> "LoginUse":
+        """Return the same token for another call."""
+        return LoginUse(self.kind, self.digest)
+
+    def ends_unix_ms(self, access: Access) -> int:
+        """Return the time at which a stream must end, or 0 for never."""
+        login = access.login(self.digest) if self.kind is LoginKind.REVOCABLE else None
+        return 0 if login is None else login.expires_unix_ms
 
 
 class Credential(NamedTuple):
@@ -37,24 +97,47 @@ class Credential(NamedTuple):
 
     kind: str = "none"
     """One of "none", "token" and "certificate"."""
-    proofs: tuple[bytes | str, ...] = ()
+    proofs: tuple[Proof, ...] = ()
     """The digest of the token, or the names in the certificate in the order of precedence."""
     is_recovery: bool = False
     """Whether the token is this node's recovery token."""
+    login: LoginUse | None = None
+    """Set for the token of a stored login."""
+    is_derived: bool = False
+    """Whether the token is the one that is derived from a password."""
 
     @classmethod
     def of_token(cls, token: bytes) -> "Credential":
-        return cls("token", (token_digest(token),))
+        digest = token_digest(token)
+        kind = _LOGIN_KINDS.get(token[: token.rfind(b"_") + 1])
+        if kind is None:
+            return cls("token", (digest,))
+        if kind is LoginKind.DERIVED:
+            return cls("token", (digest,), is_derived=True)
+        return cls("token", (digest,), login=LoginUse(kind, digest))
 
     @classmethod
-    def of_certificate(cls, names: Iterable[str]) -> "Credential":
-        """Return the credential of a verified client certificate."""
-        return cls("certificate", tuple(names))
+    def of_certificate(cls, others: Iterable[str], common: Sequence[str] = ()) -> "Credential":
+        """Return the credential of a verified client certificate.
+
+        `others` are its URIs and DNS names, and `common` its common names. Of several common names,
+        etcd uses the last, and a certificate name of any kind matches the first.
+        """
+        return cls("certificate", (*map(CommonName, common[-1:]), *others, *common[:1]))
+
+    def for_new_call(self, access: Access, unix_ms: UnixClock) -> "Credential":
+        """Return this stored login for one call, which a timed login admits if it is valid now."""
+        assert self.login is not None, "other credentials have no state"
+        login = self.login.again()
+        login.caller(access, unix_ms)
+        return self._replace(login=login)
 
     def caller(self, access: Access) -> Caller | None:
-        """Return the user that has this credential. The user may be disabled."""
+        """Return the user that has this credential, even if it is disabled or has expired."""
         if self.is_recovery:
             return RECOVERY
+        if self.login is not None:
+            return self.login.holder(access)
         for proof in self.proofs:
             if (caller := access.by_proof(proof)) is not None:
                 return caller
@@ -67,11 +150,18 @@ class Credential(NamedTuple):
 
     def rights(self, access: Access, unix_ms: UnixClock) -> Rights | None:
         """Return what this credential allows now, or None if it is not valid."""
-        caller = self.caller(access)
+        caller = self.caller(access) if self.login is None else self.login.caller(access, unix_ms)
         rights = None if caller is None else access.rights(caller)
         if rights is None or (rights.expires_unix_ms and rights.expires_unix_ms <= unix_ms()):
             return None
         return rights
+
+    def ends_unix_ms(self, access: Access) -> int:
+        """Return the time at which this credential's streams must end, or 0 for never."""
+        if self.login is not None:
+            return self.login.ends_unix_ms(access)
+        rights = self.rights(access, no_clock)
+        return 0 if rights is None else rights.expires_unix_ms
 
     def denial(self, machine: StateMachine, need: Need, unix_ms: UnixClock) -> Denial | None:
         """Return why the mode ON refuses a request with this credential, or None."""
@@ -84,11 +174,14 @@ class Credential(NamedTuple):
 
     def rejection(self, access: Access) -> Denial:
         """Return the denial for this credential, given that it is not valid."""
+        if self.login is not None or (self.is_derived and self.caller(access) is None):
+            return ENDED_LOGIN
         if self.caller(access) is not None:
             return INVALID_CREDENTIAL
         if self.kind != "certificate":
             return UNKNOWN_TOKEN if self.proofs else NO_CREDENTIAL
-        names = ", ".join(shown(str(name).encode()) for name in self.proofs[:4]) or "none"
+        texts = [name for name in self.proofs if isinstance(name, str)]
+        names = ", ".join(shown(name.encode()) for name in texts[:4]) or "none"
         text = (
             f"the client certificate identifies no user (its names: {names}); ask an administrator"
             " to add one of its names to a user, or send a token"
@@ -98,6 +191,8 @@ class Credential(NamedTuple):
 
 ABSENT: Final = Credential()
 """The credential of a client that has sent neither a token nor a certificate."""
+OUTLIVED: Final = Credential("token", (b"",), is_derived=True)
+"""Replaces a derived token at a node whose logins have a lifetime. It identifies nobody."""
 
 
 # -- Open streams
@@ -159,8 +254,7 @@ class Permits(Generic[T]):
         (credential, report), need = self._streams[stream]
         denial = credential.denial(machine, need, self._unix_ms)
         if denial is None:
-            rights = credential.rights(machine.access, no_clock)
-            if rights is not None and (expires := rights.expires_unix_ms):
+            if expires := credential.ends_unix_ms(machine.access):
                 self.expires_unix_ms = min(self.expires_unix_ms or expires, expires)
             return
         if report is not None:

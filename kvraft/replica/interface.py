@@ -125,6 +125,10 @@ class Node(Protocol):
         """Return whether this node has had no working leader for longer than a failover takes."""
         ...
 
+    def upgrades_soon(self) -> bool:
+        """Return whether nothing keeps the cluster from upgrading to the newest version."""
+        ...
+
     def access_obstacles(self) -> list[Denied]:
         """Return why the members' peer ports prevent switching access control on.
 

@@ -23,6 +23,7 @@ class Verb(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     VERB_SEE: _ClassVar[Verb]
     VERB_OPERATE: _ClassVar[Verb]
     VERB_ADMIN: _ClassVar[Verb]
+    VERB_BACKUP: _ClassVar[Verb]
 ACCESS_MODE_UNSPECIFIED: AccessMode
 ACCESS_MODE_OFF: AccessMode
 ACCESS_MODE_DRY_RUN: AccessMode
@@ -34,6 +35,7 @@ VERB_LOCK: Verb
 VERB_SEE: Verb
 VERB_OPERATE: Verb
 VERB_ADMIN: Verb
+VERB_BACKUP: Verb
 
 class AccessGrant(_message.Message):
     __slots__ = ("verb", "key", "prefix", "range")
@@ -58,20 +60,32 @@ class AccessRole(_message.Message):
     def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., built_in: bool = ...) -> None: ...
 
 class User(_message.Message):
-    __slots__ = ("name", "enabled", "roles", "certificate_names", "has_password", "tokens")
+    __slots__ = ("name", "enabled", "roles", "certificate_names", "has_password", "tokens", "common_names", "lease_quota")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_NAMES_FIELD_NUMBER: _ClassVar[int]
     HAS_PASSWORD_FIELD_NUMBER: _ClassVar[int]
     TOKENS_FIELD_NUMBER: _ClassVar[int]
+    COMMON_NAMES_FIELD_NUMBER: _ClassVar[int]
+    LEASE_QUOTA_FIELD_NUMBER: _ClassVar[int]
     name: str
     enabled: bool
     roles: _containers.RepeatedScalarFieldContainer[str]
     certificate_names: _containers.RepeatedScalarFieldContainer[str]
     has_password: bool
     tokens: _containers.RepeatedCompositeFieldContainer[TokenSummary]
-    def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., roles: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., has_password: bool = ..., tokens: _Optional[_Iterable[_Union[TokenSummary, _Mapping]]] = ...) -> None: ...
+    common_names: _containers.RepeatedScalarFieldContainer[str]
+    lease_quota: LeaseQuota
+    def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., roles: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., has_password: bool = ..., tokens: _Optional[_Iterable[_Union[TokenSummary, _Mapping]]] = ..., common_names: _Optional[_Iterable[str]] = ..., lease_quota: _Optional[_Union[LeaseQuota, _Mapping]] = ...) -> None: ...
+
+class LeaseQuota(_message.Message):
+    __slots__ = ("max_leases", "used_leases")
+    MAX_LEASES_FIELD_NUMBER: _ClassVar[int]
+    USED_LEASES_FIELD_NUMBER: _ClassVar[int]
+    max_leases: int
+    used_leases: int
+    def __init__(self, max_leases: _Optional[int] = ..., used_leases: _Optional[int] = ...) -> None: ...
 
 class TokenSummary(_message.Message):
     __slots__ = ("token_id", "label", "created_unix_ms", "expires_unix_ms")
@@ -86,12 +100,14 @@ class TokenSummary(_message.Message):
     def __init__(self, token_id: _Optional[int] = ..., label: _Optional[str] = ..., created_unix_ms: _Optional[int] = ..., expires_unix_ms: _Optional[int] = ...) -> None: ...
 
 class LoginRequest(_message.Message):
-    __slots__ = ("user", "password")
+    __slots__ = ("user", "password", "revocable")
     USER_FIELD_NUMBER: _ClassVar[int]
     PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    REVOCABLE_FIELD_NUMBER: _ClassVar[int]
     user: str
     password: str
-    def __init__(self, user: _Optional[str] = ..., password: _Optional[str] = ...) -> None: ...
+    revocable: bool
+    def __init__(self, user: _Optional[str] = ..., password: _Optional[str] = ..., revocable: bool = ...) -> None: ...
 
 class LoginResponse(_message.Message):
     __slots__ = ("header", "token")
@@ -101,25 +117,39 @@ class LoginResponse(_message.Message):
     token: str
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., token: _Optional[str] = ...) -> None: ...
 
+class LogoutRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class LogoutResponse(_message.Message):
+    __slots__ = ("header", "ended")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ENDED_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    ended: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., ended: bool = ...) -> None: ...
+
 class WhoAmIRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class WhoAmIResponse(_message.Message):
-    __slots__ = ("header", "mode", "user", "roles", "grants", "token_id")
+    __slots__ = ("header", "mode", "user", "roles", "grants", "token_id", "cluster_version")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     mode: AccessMode
     user: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     grants: _containers.RepeatedCompositeFieldContainer[AccessGrant]
     token_id: int
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ...) -> None: ...
+    cluster_version: int
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class AddUserRequest(_message.Message):
     __slots__ = ("name", "roles", "certificate_names", "identity")
@@ -158,10 +188,12 @@ class UpdateUserRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., add_roles: _Optional[_Iterable[str]] = ..., remove_roles: _Optional[_Iterable[str]] = ..., add_certificate_names: _Optional[_Iterable[str]] = ..., remove_certificate_names: _Optional[_Iterable[str]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class UpdateUserResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class SetPasswordRequest(_message.Message):
     __slots__ = ("user", "password")
@@ -172,10 +204,12 @@ class SetPasswordRequest(_message.Message):
     def __init__(self, user: _Optional[str] = ..., password: _Optional[str] = ...) -> None: ...
 
 class SetPasswordResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class RemoveUserRequest(_message.Message):
     __slots__ = ("name", "identity")
@@ -186,10 +220,16 @@ class RemoveUserRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class RemoveUserResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning", "lease_count", "lease_ids")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
+    LEASE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_IDS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    lease_count: int
+    lease_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ..., lease_count: _Optional[int] = ..., lease_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListUsersRequest(_message.Message):
     __slots__ = ("after",)
@@ -218,10 +258,12 @@ class SetRoleRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class SetRoleResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class UpdateRoleRequest(_message.Message):
     __slots__ = ("name", "add_grants", "remove_grants", "identity")
@@ -236,10 +278,12 @@ class UpdateRoleRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., add_grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., remove_grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class UpdateRoleResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class RemoveRoleRequest(_message.Message):
     __slots__ = ("name", "identity")
@@ -250,10 +294,12 @@ class RemoveRoleRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class RemoveRoleResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class ListRolesRequest(_message.Message):
     __slots__ = ("after",)
@@ -272,14 +318,18 @@ class ListRolesResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
-    __slots__ = ("user", "ttl_ms", "label")
+    __slots__ = ("user", "ttl_ms", "label", "token_sha256", "identity")
     USER_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     LABEL_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_SHA256_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
     user: str
     ttl_ms: int
     label: str
-    def __init__(self, user: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., label: _Optional[str] = ...) -> None: ...
+    token_sha256: bytes
+    identity: _kv_messages_pb2.Identity
+    def __init__(self, user: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., label: _Optional[str] = ..., token_sha256: _Optional[bytes] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class CreateTokenResponse(_message.Message):
     __slots__ = ("header", "token_id", "token", "expires_unix_ms")
@@ -302,10 +352,12 @@ class RevokeTokenRequest(_message.Message):
     def __init__(self, token_id: _Optional[int] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class RevokeTokenResponse(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "warning")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    warning: str
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class SetAccessModeRequest(_message.Message):
     __slots__ = ("mode", "identity")
@@ -328,20 +380,32 @@ class AccessStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class AccessStatusResponse(_message.Message):
-    __slots__ = ("header", "mode", "users", "admins", "obstacles", "pending_members")
+    __slots__ = ("header", "mode", "users", "admins", "obstacles", "pending_members", "admins_expire_unix_ms", "expiring_tokens")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ADMINS_FIELD_NUMBER: _ClassVar[int]
     OBSTACLES_FIELD_NUMBER: _ClassVar[int]
     PENDING_MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    ADMINS_EXPIRE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_TOKENS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     mode: AccessMode
     users: int
     admins: _containers.RepeatedScalarFieldContainer[str]
     obstacles: _containers.RepeatedScalarFieldContainer[str]
     pending_members: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., users: _Optional[int] = ..., admins: _Optional[_Iterable[str]] = ..., obstacles: _Optional[_Iterable[str]] = ..., pending_members: _Optional[_Iterable[str]] = ...) -> None: ...
+    admins_expire_unix_ms: int
+    expiring_tokens: _containers.RepeatedCompositeFieldContainer[ExpiringToken]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., users: _Optional[int] = ..., admins: _Optional[_Iterable[str]] = ..., obstacles: _Optional[_Iterable[str]] = ..., pending_members: _Optional[_Iterable[str]] = ..., admins_expire_unix_ms: _Optional[int] = ..., expiring_tokens: _Optional[_Iterable[_Union[ExpiringToken, _Mapping]]] = ...) -> None: ...
+
+class ExpiringToken(_message.Message):
+    __slots__ = ("user", "token")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    token: TokenSummary
+    def __init__(self, user: _Optional[str] = ..., token: _Optional[_Union[TokenSummary, _Mapping]] = ...) -> None: ...
 
 class ListRefusalsRequest(_message.Message):
     __slots__ = ()
@@ -436,3 +500,19 @@ class ListQuotasResponse(_message.Message):
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
     more: bool
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., more: bool = ...) -> None: ...
+
+class SetLeaseQuotaRequest(_message.Message):
+    __slots__ = ("user", "max_leases", "identity")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    MAX_LEASES_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    max_leases: int
+    identity: _kv_messages_pb2.Identity
+    def __init__(self, user: _Optional[str] = ..., max_leases: _Optional[int] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
+
+class SetLeaseQuotaResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...

@@ -43,6 +43,11 @@ class AccessServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_access__pb2.LoginRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_access__pb2.LoginResponse.FromString,
                 _registered_method=True)
+        self.Logout = channel.unary_unary(
+                '/kvraft.v1.AccessService/Logout',
+                request_serializer=kvraft_dot_v1_dot_access__pb2.LogoutRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_access__pb2.LogoutResponse.FromString,
+                _registered_method=True)
         self.WhoAmI = channel.unary_unary(
                 '/kvraft.v1.AccessService/WhoAmI',
                 request_serializer=kvraft_dot_v1_dot_access__pb2.WhoAmIRequest.SerializeToString,
@@ -133,6 +138,11 @@ class AccessServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_access__pb2.ListQuotasRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_access__pb2.ListQuotasResponse.FromString,
                 _registered_method=True)
+        self.SetLeaseQuota = channel.unary_unary(
+                '/kvraft.v1.AccessService/SetLeaseQuota',
+                request_serializer=kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaResponse.FromString,
+                _registered_method=True)
 
 
 class AccessServiceServicer(object):
@@ -143,8 +153,15 @@ class AccessServiceServicer(object):
     """
 
     def Login(self, request, context):
-        """Exchanges a user's name and password for a token, which is valid until the password changes. The call
-        needs a quorum, but no credential.
+        """Exchanges a user's name and password for a token. The token is valid until the password changes, or until
+        the end of the node's `--login-ttl-s`. The call needs a quorum, but no credential.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Logout(self, request, context):
+        """Ends the revocable login whose token the call carries, and no other login. The call needs no right.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -222,7 +239,7 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateToken(self, request, context):
-        """Creates a token for a user. Only this response contains the token; the store keeps its hash.
+        """Creates a token for a user. The store keeps only the token's hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -272,7 +289,14 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListQuotas(self, request, context):
-        """Lists the quotas with their usage, sorted by prefix.
+        """Lists the quotas of prefixes with their usage, sorted by prefix.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetLeaseQuota(self, request, context):
+        """Sets or removes the limit on a user's leases, which ListUsers shows. It needs cluster version 6.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -285,6 +309,11 @@ def add_AccessServiceServicer_to_server(servicer, server):
                     servicer.Login,
                     request_deserializer=kvraft_dot_v1_dot_access__pb2.LoginRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_access__pb2.LoginResponse.SerializeToString,
+            ),
+            'Logout': grpc.unary_unary_rpc_method_handler(
+                    servicer.Logout,
+                    request_deserializer=kvraft_dot_v1_dot_access__pb2.LogoutRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_access__pb2.LogoutResponse.SerializeToString,
             ),
             'WhoAmI': grpc.unary_unary_rpc_method_handler(
                     servicer.WhoAmI,
@@ -376,6 +405,11 @@ def add_AccessServiceServicer_to_server(servicer, server):
                     request_deserializer=kvraft_dot_v1_dot_access__pb2.ListQuotasRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_access__pb2.ListQuotasResponse.SerializeToString,
             ),
+            'SetLeaseQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetLeaseQuota,
+                    request_deserializer=kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'kvraft.v1.AccessService', rpc_method_handlers)
@@ -408,6 +442,33 @@ class AccessService(object):
             '/kvraft.v1.AccessService/Login',
             kvraft_dot_v1_dot_access__pb2.LoginRequest.SerializeToString,
             kvraft_dot_v1_dot_access__pb2.LoginResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Logout(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.AccessService/Logout',
+            kvraft_dot_v1_dot_access__pb2.LogoutRequest.SerializeToString,
+            kvraft_dot_v1_dot_access__pb2.LogoutResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -894,6 +955,33 @@ class AccessService(object):
             '/kvraft.v1.AccessService/ListQuotas',
             kvraft_dot_v1_dot_access__pb2.ListQuotasRequest.SerializeToString,
             kvraft_dot_v1_dot_access__pb2.ListQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetLeaseQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.AccessService/SetLeaseQuota',
+            kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaRequest.SerializeToString,
+            kvraft_dot_v1_dot_access__pb2.SetLeaseQuotaResponse.FromString,
             options,
             channel_credentials,
             insecure,

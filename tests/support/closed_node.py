@@ -55,6 +55,7 @@ ROLES = {
     "editor": grants(b"app/", Verb.READ, Verb.WRITE),
     "locker": grants(b"app/", Verb.LOCK),
     "stranger": grants(b"other/", Verb.READ, Verb.WRITE, Verb.LOCK, Verb.SEE),
+    "archiver": (Grant(Verb.BACKUP),),
     "nobody": (),
 }
 USERS = (*ROLES, "viewer", "operator", "admin")

@@ -194,6 +194,8 @@ class Caller:
         self._logins = Probes(self._log_in)
         self._needs_login = config.credential.needs_login
         self._has_changed_token = False
+        self._of_old_logins: list[backend.Channel] = []
+        """The extra channels that carry the tokens of earlier logins."""
         self._budget = RetryBudget()
         self.recovery = Recovery()
         self._channels: dict[object, backend.Channel] = {}
@@ -572,7 +574,7 @@ class Caller:
     async def _log_in(self, address: str, limit_s: float) -> None:
         credential = self.config.credential
         request = access_pb2.LoginRequest(user=credential.user, password=credential.password)
-        # A new token closes the regular channels, which must not interrupt another login.
+        # The regular channel would be replaced at once, because it carries the old token.
         channel = self.extra_channel(address)
         try:
             response = await channel.unary(LOGIN, request, limit_s)
@@ -584,21 +586,26 @@ class Caller:
         self._needs_login = False
 
     def _refresh_token(self, failure: Failure, attempts: Attempts) -> bool:
-        """After a node has refused the token, look for a new token once per call. Return whether
-        another attempt may carry a different token.
+        """After a node has refused the token, look for a new token, but not twice in a row. Return
+        whether another attempt may carry a different token.
         """
-        if not failure.is_unauthenticated or attempts.has_fresh_token:
+        if not failure.is_unauthenticated:
+            attempts.has_fresh_token = False  # A call can outlast a login while it is retried.
             return False
-        if failure.outcome_of(attempts.effect) is Outcome.UNKNOWN:
+        if attempts.has_fresh_token or failure.outcome_of(attempts.effect) is Outcome.UNKNOWN:
             return False
         attempts.has_fresh_token = True
+        return self._renew_token()
+
+    def _renew_token(self) -> bool:
+        """Read the credential's file again, and plan a login. Return whether that may help."""
         self._use_credential(self.config.credential.reread())
         self._needs_login = bool(self.config.credential.user)
         return self._needs_login or self._has_changed_token
 
     def _use_credential(self, credential: Credential) -> None:
-        """Switch to a credential. A new token closes the channels, whose streams carry the old
-        token.
+        """Switch to a credential. A new token needs new channels, because the streams of the
+        present channels carry the old token.
         """
         with self.lock:
             is_new = credential.token != self.config.credential.token
@@ -607,9 +614,21 @@ class Caller:
             keys = [key for key in self._channels if is_new and isinstance(key, str)]
             channels = [self._channels.pop(key) for key in keys]
             self._has_changed_token |= is_new
+            if is_new and credential.user:
+                channels = self._retire(channels)
         if channels:
             why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the token has changed", sent=False)
             backend.later([partial(each.close, why) for each in channels], channels)
+
+    def _retire(self, channels: list[backend.Channel]) -> list[backend.Channel]:
+        """Keep the channels of the previous login open, because its calls and streams outlast it.
+        Remove and return the idle channels of the logins before. Needs `self.lock`.
+        """
+        older = [each for each in self._of_old_logins if self.is_extra(each)]
+        idle = [self._channels.pop(each) for each in older if not each.is_in_use]
+        self._of_old_logins = [*filter(self.is_extra, older), *channels]
+        self._channels.update((each, each) for each in channels)
+        return idle
 
     async def _send(
         self,
@@ -726,9 +745,18 @@ class Caller:
         request: Request,
         timeout_s: float,
     ) -> Response | Failure:
-        """Send a request to one specific endpoint, without retries."""
+        """Send a request to one specific endpoint. Only a refused token leads to a retry."""
         if problem := self.config.cleartext_problem(address):  # A member advertised the address.
             return Failure("UNAUTHENTICATED", problem, address, sent=False)
+        answer = await self._ask_once(address, method, request, timeout_s)
+        is_refused = isinstance(answer, Failure) and answer.sent and answer.is_unauthenticated
+        if is_refused and self._renew_token():
+            return await self._ask_once(address, method, request, timeout_s)
+        return answer
+
+    async def _ask_once(
+        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response | Failure:
         try:
             await self._authenticate(address)
             return await self.channel(address).unary(method, request, timeout_s)

@@ -4,24 +4,30 @@
 
 from collections.abc import Iterable
 from functools import partial
+from hashlib import sha256
 from typing import Any
 
+from kvraft.formats.tokens import new_token
 from kvraft.v1 import access_pb2, cluster_pb2
 from kvraft_client import rpc
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.mutations import Mutations
 from kvraft_client._backends import threads as backend
 from kvraft_client.access import (
+    AccessChange,
     AccessCheck,
     AccessStatus,
     CallerRights,
+    ExpiringToken,
     Grant,
+    LeaseQuota,
     Mode,
     NewToken,
     Quota,
     Refusals,
     Role,
     User,
+    UserRemoval,
 )
 from kvraft_client.access_messages import (
     MODES,
@@ -34,6 +40,7 @@ from kvraft_client.access_messages import (
     refusal_from,
     role_from,
     time_from,
+    token_from,
     user_from,
 )
 from kvraft_client.arguments import as_switch, plain_seconds
@@ -41,6 +48,9 @@ from kvraft_client.config import TIMEOUT_MAX_S
 from kvraft_client.errors import InvalidRequest, error_for
 from kvraft_client.policy.retry import Failure, Outcome
 from kvraft_client.requests import Data, as_bytes, as_int64, as_prefix
+
+CLIENT_TOKENS_SINCE = 6
+"""The cluster version from which every node accepts the hash of a token that a client generated."""
 
 
 class AccessControl:
@@ -50,7 +60,8 @@ class AccessControl:
 
     A rejected change raises `InvalidRequest`, whose `reason` is for example USER_NOT_FOUND, or
     LOCKOUT if no administrator would remain. Changes raise `UpgradePending` while some nodes run a
-    version without access control.
+    version without access control. A change that removes the last administrator credential without
+    an expiry succeeds, and its result has a `warning`.
     """
 
     def __init__(self, caller: Caller, mutations: Mutations) -> None:
@@ -72,7 +83,8 @@ class AccessControl:
     def token(self, *, timeout: float | None = None) -> str | None:
         """Return the token that this client sends, for calls that you make by other means.
 
-        A client with a password logs in first. The result is None if the client has neither.
+        A client with a password logs in first. The result is None if the client has neither. If the
+        nodes give logins a lifetime, call the method again after a node has refused the token.
 
         Args:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
@@ -117,7 +129,7 @@ class AccessControl:
         add_certificate_names: Names = (),
         remove_certificate_names: Names = (),
         timeout: float | None = None,
-    ) -> None:
+    ) -> AccessChange:
         """Change a user atomically. The change also applies to the user's open streams.
 
         Args:
@@ -139,11 +151,12 @@ class AccessControl:
         )
         if enabled is not None:
             request.enabled = as_switch("enabled", enabled)
-        self._mutations.send(rpc.UPDATE_USER, request, timeout=timeout)
+        done = (self._mutations.send(rpc.UPDATE_USER, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
     def set_password(
         self, user: str, password: str | None, *, timeout: float | None = None
-    ) -> None:
+    ) -> AccessChange:
         """Set or remove a user's password. Clients that have logged in must log in again.
 
         Args:
@@ -159,17 +172,22 @@ class AccessControl:
         if password is not None:
             self._require_privacy("password")
         request = access_pb2.SetPasswordRequest(user=user, password=password)
-        self._caller.call(rpc.SET_PASSWORD, request, timeout=timeout)
+        done = (self._caller.call(rpc.SET_PASSWORD, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
-    def remove_user(self, name: str, *, timeout: float | None = None) -> None:
+    def remove_user(self, name: str, *, timeout: float | None = None) -> UserRemoval:
         """Remove a user with its credentials. Its leases and locks expire after their TTL.
 
         Args:
             name: The user's name.
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
+
+        Returns:
+            The leases that remain. Before cluster version 6, the store does not report them.
         """
         request = access_pb2.RemoveUserRequest(name=name)
-        self._mutations.send(rpc.REMOVE_USER, request, timeout=timeout)
+        done = (self._mutations.send(rpc.REMOVE_USER, request, timeout=timeout)).result
+        return UserRemoval(done.warning, done.lease_count, tuple(done.lease_ids))
 
     def users(self, *, timeout: float | None = None) -> list[User]:
         """Return all users with their tokens, sorted by name.
@@ -182,7 +200,9 @@ class AccessControl:
 
     # -- Roles
 
-    def set_role(self, name: str, grants: Grants, *, timeout: float | None = None) -> None:
+    def set_role(
+        self, name: str, grants: Grants, *, timeout: float | None = None
+    ) -> AccessChange:
         """Create a role, or replace all of its grants.
 
         Args:
@@ -191,11 +211,12 @@ class AccessControl:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         request = access_pb2.SetRoleRequest(name=name, grants=grant_protos(grants))
-        self._mutations.send(rpc.SET_ROLE, request, timeout=timeout)
+        done = (self._mutations.send(rpc.SET_ROLE, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
     def update_role(
         self, name: str, *, grant: Grants = (), revoke: Grants = (), timeout: float | None = None
-    ) -> None:
+    ) -> AccessChange:
         """Add grants to a role and remove grants from it, atomically.
 
         Args:
@@ -210,9 +231,10 @@ class AccessControl:
         if request.remove_grants:  # The store rejects a removal only if nothing at all matches.
             for role in (it for it in self.roles(timeout=timeout) if it.name == name):
                 _require_grants(role, map(grant_from, request.remove_grants))
-        self._mutations.send(rpc.UPDATE_ROLE, request, timeout=timeout)
+        done = (self._mutations.send(rpc.UPDATE_ROLE, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
-    def remove_role(self, name: str, *, timeout: float | None = None) -> None:
+    def remove_role(self, name: str, *, timeout: float | None = None) -> AccessChange:
         """Remove a role, also from the users that have it.
 
         Args:
@@ -220,7 +242,8 @@ class AccessControl:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         request = access_pb2.RemoveRoleRequest(name=name)
-        self._mutations.send(rpc.REMOVE_ROLE, request, timeout=timeout)
+        done = (self._mutations.send(rpc.REMOVE_ROLE, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
     def roles(self, *, timeout: float | None = None) -> list[Role]:
         """Return all roles, including the built-in roles, sorted by name.
@@ -238,6 +261,9 @@ class AccessControl:
     ) -> NewToken:
         """Create a token for a user. Only the result contains the secret; the store keeps a hash.
 
+        The client generates the secret, so that a retry creates no second token. While the cluster
+        has nodes of release 0.4, a node generates it, and an unknown outcome is not retried.
+
         Args:
             user: The user's name.
             ttl: Seconds after which the token expires. By default, it never expires.
@@ -249,11 +275,20 @@ class AccessControl:
                 token, and repeat the call.
         """
         self._require_privacy("token")
+        caller = self._caller
         request = access_pb2.CreateTokenRequest(user=user, ttl_ms=_lifetime_ms(ttl), label=label)
-        made = (self._caller.call(rpc.CREATE_TOKEN, request, timeout=timeout)).result
-        return NewToken(made.token_id, made.token, time_from(made.expires_unix_ms))
+        deadline = caller.now() + caller.limit_s(timeout)
+        node = (caller.call(rpc.WHO_AM_I, access_pb2.WhoAmIRequest(), timeout=timeout)).result
+        left_s = max(deadline - caller.now(), 0.001)
+        if node.cluster_version < CLIENT_TOKENS_SINCE:
+            made = (caller.call(rpc.CREATE_TOKEN, request, timeout=left_s)).result
+            return NewToken(made.token_id, made.token, time_from(made.expires_unix_ms))
+        secret = new_token()
+        request.token_sha256 = sha256(secret.encode()).digest()
+        made = (self._mutations.send(rpc.CREATE_TOKEN, request, timeout=left_s)).result
+        return NewToken(made.token_id, secret, time_from(made.expires_unix_ms))
 
-    def revoke_token(self, token_id: int, *, timeout: float | None = None) -> None:
+    def revoke_token(self, token_id: int, *, timeout: float | None = None) -> AccessChange:
         """Revoke a token. Watches that use the token end.
 
         Args:
@@ -261,7 +296,8 @@ class AccessControl:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         request = access_pb2.RevokeTokenRequest(token_id=as_int64("token_id", token_id))
-        self._mutations.send(rpc.REVOKE_TOKEN, request, timeout=timeout)
+        done = (self._mutations.send(rpc.REVOKE_TOKEN, request, timeout=timeout)).result
+        return AccessChange(done.warning)
 
     # -- The access mode
 
@@ -289,7 +325,7 @@ class AccessControl:
         return tuple(answer.result.pending_members)
 
     def status(self, *, timeout: float | None = None) -> AccessStatus:
-        """Return the access mode, and the obstacles to switching access control on.
+        """Return the access mode, the obstacles to switching it on, and imminent expiries.
 
         Args:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
@@ -302,6 +338,8 @@ class AccessControl:
             tuple(it.admins),
             tuple(it.obstacles),
             tuple(it.pending_members),
+            time_from(it.admins_expire_unix_ms),
+            tuple(ExpiringToken(each.user, token_from(each.token)) for each in it.expiring_tokens),
         )
 
     def refusals(self, *, timeout: float | None = None) -> Refusals:
@@ -391,13 +429,41 @@ class AccessControl:
         self._mutations.send(rpc.SET_QUOTA, request, timeout=timeout)
 
     def quotas(self, *, timeout: float | None = None) -> list[Quota]:
-        """Return all quotas with their usage, sorted by prefix.
+        """Return the quotas of prefixes with their usage, sorted by prefix.
 
         Args:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         found = self._pages(rpc.LIST_QUOTAS, "quotas", "prefix", timeout)
         return [quota_from(each) for each in found]
+
+    def set_lease_quota(
+        self, user: str, max_leases: int | None, *, timeout: float | None = None
+    ) -> None:
+        """Limit the number of a user's leases, including those of its locks and keys with a TTL.
+
+        A call that would create a further lease raises `QuotaExceeded`. Existing leases remain.
+
+        Args:
+            user: The user's name.
+            max_leases: The maximum number of leases, or None to remove the quota.
+            timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
+        """
+        limit = as_int64("max_leases", max_leases)
+        request = access_pb2.SetLeaseQuotaRequest(user=user, max_leases=limit)
+        self._mutations.send(rpc.SET_LEASE_QUOTA, request, timeout=timeout)
+
+    def lease_quotas(self, *, timeout: float | None = None) -> list[LeaseQuota]:
+        """Return the quotas on leases with their usage, sorted by user.
+
+        Args:
+            timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
+        """
+        return [
+            LeaseQuota(each.name, each.lease_quota.max_leases, each.lease_quota.used_leases)
+            for each in self._pages(rpc.LIST_USERS, "users", "name", timeout)
+            if each.HasField("lease_quota")
+        ]
 
     def _pages(
         self, method: rpc.Method[Any, Any], items: str, key: str, timeout: float | None

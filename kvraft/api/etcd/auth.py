@@ -1,10 +1,11 @@
 """etcd's Auth service, on the same users and roles as kvraft's own API.
 
-etcd's role `root` confers ADMIN, and enabling authentication switches access control on. A new
-user's name also becomes its certificate name, because etcd identifies users by the common name.
+etcd's role `root` confers ADMIN, and enabling authentication switches access control on. As in
+etcd, a certificate identifies a new user by its common name alone, and no role name is reserved:
+a role with the name of a built-in role is stored beside that role (`role_of_etcd`).
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from kvraft.api.calls import Calls
@@ -25,17 +26,20 @@ from kvraft.api.etcd.results import result_of
 from kvraft.api.logins import Logins
 from kvraft.api.members import Retry
 from kvraft.api.needs import ADMIN
-from kvraft.core.access import BUILT_IN_ROLES, Access
+from kvraft.core.access import BUILT_IN_ROLES, Access, role_for_etcd, role_of_etcd
 from kvraft.core.access_commands import (
     ROOT,
     AccessCommand,
+    AddEtcdUser,
     AddUser,
     ChangeRole,
     ChangeUser,
     DeleteRole,
     DeleteUser,
+    GrantEtcdRole,
     Mode,
     Password,
+    RevokeEtcdRole,
     SetAccess,
     SetRole,
 )
@@ -43,6 +47,7 @@ from kvraft.core.commands import Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import AccessResult
 from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 from kvraft.etcd import auth_pb2 as pb
 from kvraft.replica.credentials import Need
 
@@ -77,6 +82,15 @@ class AuthService:
     async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
         result_of(await self._calls.submit(context, command), AccessResult)
         return self._with_header(response)
+
+    async def _has_etcd_identities(self, context: RequestContext) -> bool:
+        """Return whether the cluster can store common names and roles such as `viewer`.
+
+        A new cluster starts at an old version, but upgrades while the command waits.
+        """
+        node = self._gateway.gatekeeper.node
+        version = await self._gateway.view(context, lambda state: state.version)
+        return version >= LIFE_CYCLES_SINCE or node.upgrades_soon()
 
     async def _protect_root(self, context: RequestContext, *names: str) -> None:
         """Refuse to take root's rights away while authentication is enabled, as etcd does."""
@@ -151,8 +165,11 @@ class AuthService:
     async def UserAdd(self, request: pb.AuthUserAddRequest, context: RequestContext) -> Any:
         name = _given(request.name, NO_USER_NAME)
         password = None if request.options.no_password else await self._password(request, context)
-        command = AddUser(name, certificates=(name,), password=password)
-        return await self._apply(self._calls.step_of(context), command, pb.AuthUserAddResponse())
+        context = self._calls.step_of(context)
+        command: AccessCommand = AddUser(name, certificates=(name,), password=password)
+        if await self._has_etcd_identities(context):
+            command = AddEtcdUser(name, password)
+        return await self._apply(context, command, pb.AuthUserAddResponse())
 
     async def UserChangePassword(
         self, request: pb.AuthUserChangePasswordRequest, context: RequestContext
@@ -171,14 +188,19 @@ class AuthService:
         self, request: pb.AuthUserGrantRoleRequest, context: RequestContext
     ) -> Any:
         name, role = _given(request.user, NO_USER), _given(request.role, NO_ROLE)
-        command = ChangeUser(name, grant_roles=(role,))
+        command: AccessCommand = ChangeUser(name, grant_roles=(role,))
+        if role in BUILT_IN_ROLES and await self._has_etcd_identities(context):
+            command = GrantEtcdRole(name, role)
         return await self._apply(context, command, pb.AuthUserGrantRoleResponse())
 
     async def UserRevokeRole(
         self, request: pb.AuthUserRevokeRoleRequest, context: RequestContext
     ) -> Any:
         await self._protect_root(context, request.name, request.role)
-        command = ChangeUser(_given(request.name, NO_USER), revoke_roles=(request.role,))
+        name, role = _given(request.name, NO_USER), request.role
+        command: AccessCommand = ChangeUser(name, revoke_roles=(role,))
+        if role in BUILT_IN_ROLES and await self._has_etcd_identities(context):
+            command = RevokeEtcdRole(name, role)
         return await self._apply(context, command, pb.AuthUserRevokeRoleResponse())
 
     async def UserGet(self, request: pb.AuthUserGetRequest, context: RequestContext) -> Any:
@@ -189,7 +211,7 @@ class AuthService:
 
         if (user := (await self._access(context, need)).users.get(request.name)) is None:
             raise EtcdError(NO_USER, Reason.USER_NOT_FOUND)
-        return self._with_header(pb.AuthUserGetResponse(roles=user.roles))
+        return self._with_header(pb.AuthUserGetResponse(roles=_shown(user.roles)))
 
     async def UserList(self, _request: object, context: RequestContext) -> Any:
         users = (await self._access(context)).users
@@ -198,14 +220,19 @@ class AuthService:
     # -- Roles
 
     async def RoleAdd(self, request: pb.AuthRoleAddRequest, context: RequestContext) -> Any:
-        """Add a role. A script that took a built-in role for its own would grant too much."""
-        if (name := _given(request.name, NO_ROLE_NAME)) in BUILT_IN_ROLES:
-            raise invalid(f"cannot add the role {name}, because it is built in; use another name")
-        return await self._apply(context, SetRole(name, must_be_new=True), pb.AuthRoleAddResponse())
+        """Add a role. A node of release 0.4 would grant the built-in role of the same name."""
+        name = _given(request.name, NO_ROLE_NAME)
+        if name in BUILT_IN_ROLES and not await self._has_etcd_identities(context):
+            raise invalid(
+                f"cannot add the role {name}, because it is built in until the cluster's upgrade "
+                "has finished; see `kvraft upgrade`, or use another name"
+            )
+        command = SetRole(role_of_etcd(name), must_be_new=True)
+        return await self._apply(context, command, pb.AuthRoleAddResponse())
 
     async def RoleDelete(self, request: pb.AuthRoleDeleteRequest, context: RequestContext) -> Any:
         await self._protect_root(context, request.role)
-        command = DeleteRole(_given(request.role, NO_ROLE))
+        command = DeleteRole(_stored(request.role))
         return await self._apply(context, command, pb.AuthRoleDeleteResponse())
 
     async def RoleGrantPermission(
@@ -218,26 +245,30 @@ class AuthService:
         if not grants or (verbs := VERBS.get(request.perm.permType)) is None:
             raise EtcdError(BAD_MANAGEMENT)
         granted = tuple(grants.pop(verb) for verb in verbs)
-        command = ChangeRole(_given(request.name, NO_ROLE), granted, tuple(grants.values()))
+        command = ChangeRole(_stored(request.name), granted, tuple(grants.values()))
         return await self._apply(context, command, pb.AuthRoleGrantPermissionResponse())
 
     async def RoleRevokePermission(
         self, request: pb.AuthRoleRevokePermissionRequest, context: RequestContext
     ) -> Any:
         revoked = tuple(grants_on(request.key, request.range_end).values())
-        command = ChangeRole(_given(request.role, NO_ROLE), revoke=revoked)
+        command = ChangeRole(_stored(request.role), revoke=revoked)
         return await self._apply(context, command, pb.AuthRoleRevokePermissionResponse())
 
     async def RoleGet(self, request: pb.AuthRoleGetRequest, context: RequestContext) -> Any:
-        """Return a role's permissions, to an administrator or to a user with that role."""
-        role = request.role
+        """Return a role's permissions, to an administrator or to a user with that role.
+
+        A built-in role exists here only while a user has it, so that a script can add its own.
+        """
 
         def need(machine: StateMachine, rights: Rights) -> Denial | None:
-            is_allowed = rights.is_admin or role in machine.access.users[rights.user].roles
-            return None if is_allowed else lacks(rights, ADMIN)
+            access = machine.access
+            if rights.is_admin or _found(access, request.role) in access.users[rights.user].roles:
+                return None
+            return lacks(rights, ADMIN)
 
         access = await self._access(context, need)
-        if role not in access.roles and role not in BUILT_IN_ROLES:
+        if (role := _found(access, request.role)) is None:
             raise EtcdError(NO_ROLE, Reason.ROLE_NOT_FOUND)
         permissions = permissions_of(access.grants_of(role))
         return self._with_header(pb.AuthRoleGetResponse(perm=permissions))
@@ -245,10 +276,26 @@ class AuthService:
     async def RoleList(self, _request: object, context: RequestContext) -> Any:
         """List the roles that are not built in, so that a new cluster has none, as in etcd."""
         roles = (await self._access(context)).roles
-        return self._with_header(pb.AuthRoleListResponse(roles=sorted(roles)))
+        return self._with_header(pb.AuthRoleListResponse(roles=_shown(roles)))
 
 
 def _given(name: str, if_empty: Wording) -> str:
     if not name:
         raise EtcdError(if_empty)
     return name
+
+
+def _stored(role: str) -> str:
+    return role_of_etcd(_given(role, NO_ROLE))
+
+
+def _shown(roles: Iterable[str]) -> list[str]:
+    return sorted(set(map(role_for_etcd, roles)))
+
+
+def _found(access: Access, name: str) -> str | None:
+    """Return the stored role that a name means, or None if that role does not exist."""
+    if role_of_etcd(name) in access.roles:
+        return role_of_etcd(name)
+    is_granted = name in BUILT_IN_ROLES and any(name in it.roles for it in access.users.values())
+    return name if is_granted else None

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from kvraft.cli.access.roles import grant_json, role_json
+from kvraft.cli.access.tokens import expiry, time_text, token_json
 from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import print_done, print_json, print_table
@@ -23,13 +24,24 @@ app = Commands(name="access", help="Switch access control on or off, and see wha
 
 @app.client_command("status", "kvraft access status")
 def status(settings: Settings) -> None:
-    """Show the access mode, the administrators, and what would prevent `kvraft access on`."""
+    """Show the access mode, the administrators, and what would prevent `kvraft access on`.
+
+    The output also names the tokens that expire soon, and the time at which the last administrator
+    credential expires, unless one never does.
+    """
     with settings.client() as kv:
         found = kv.access.status()
     if settings.as_json:
-        print_json(asdict(found))
+        tokens = [{"user": it.user, **token_json(it.token)} for it in found.expiring_tokens]
+        expiries = {"admins_expire": time_text(found.admins_expire), "expiring_tokens": tokens}
+        print_json(asdict(found) | expiries)
         return
     _print_fields(mode=found.mode, users=found.users, admins=", ".join(found.admins) or NO_USER)
+    if found.admins_expire is not None:
+        _print_fields(**{"admins expire": expiry(found.admins_expire)})
+    for user, token in ((it.user, it.token) for it in found.expiring_tokens):
+        label = f" ({token.label})" if token.label else ""
+        _print_fields(expiring=f"token {token.id} of {user}{label} at {expiry(token.expires)}")
     for each in found.obstacles:
         _print_fields(obstacle=each)
     _print_fields(unconfirmed=", ".join(found.pending_members))

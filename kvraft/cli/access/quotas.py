@@ -14,17 +14,23 @@ from kvraft_client.access import Quota
 
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
-app = Commands(name="quota", help="Manage quotas: limits on the keys and bytes under a prefix.")
+app = Commands(
+    name="quota", help="Manage quotas: limits on the keys under a prefix, or on a user's leases."
+)
 
 Prefix = Annotated[
-    str, typer.Argument(help='The key prefix; "" selects all keys.', metavar="PREFIX")
+    str | None, typer.Argument(help='The key prefix; "" selects all keys.', metavar="PREFIX")
+]
+Owner = Annotated[
+    str | None,
+    typer.Option("--owner", help="The user whose leases the quota limits.", metavar="USER"),
 ]
 
 
 @app.client_command("set", "kvraft quota set item/ --keys 100000 --bytes 64MiB")
 def set_quota(
     settings: Settings,
-    prefix: Prefix,
+    prefix: Prefix = None,
     *,
     keys: Annotated[
         int | None, typer.Option(help="Maximum number of keys.", metavar="N", min=0, max=INT64_MAX)
@@ -37,12 +43,27 @@ def set_quota(
             metavar="SIZE",
         ),
     ] = None,
+    owner: Owner = None,
+    leases: Annotated[
+        int | None,
+        typer.Option(help="Maximum number of leases.", metavar="N", min=0, max=INT64_MAX),
+    ] = None,
 ) -> None:
-    """Limit the keys under a prefix, for all users and in every access mode.
+    """Limit the keys under a prefix, or with --owner the leases of a user.
 
-    The quota replaces any earlier quota of that prefix. A write that would raise the usage above a
-    limit is refused; deleting is always possible.
+    The quota replaces any earlier quota of that prefix or user. A write that would raise the usage
+    above a limit is refused; deleting is always possible. A prefix's quota applies to all users and
+    in every access mode.
     """
+    if owner is not None and leases is not None and (prefix, keys, size) == (None, None, None):
+        with settings.client() as kv:
+            kv.access.set_lease_quota(owner, leases)
+        print_done(settings, "quota set", {"done": "set"})
+        return
+    if prefix is None or (owner, leases) != (None, None):
+        raise typer.BadParameter(
+            "give either PREFIX with --keys or --bytes, or --owner with --leases"
+        )
     if keys is None and size is None:
         raise typer.BadParameter("give --keys or --bytes")
     max_bytes = None if size is None else _bytes(size)
@@ -54,11 +75,15 @@ def set_quota(
 
 @app.client_command("list", "kvraft quota list -o json")
 def list_quotas(settings: Settings) -> None:
-    """List all quotas with their usage; `-o json` prints {"quotas": [...]}."""
+    """List all quotas with their usage; `-o json` prints {"quotas": [...]}.
+
+    If users have quotas on their leases, `-o json` adds {"lease_quotas": [...]}.
+    """
     with settings.client() as kv:
-        found = kv.access.quotas()
+        found, of_leases = kv.access.quotas(), kv.access.lease_quotas()
     if settings.as_json:
-        print_json({"quotas": [_quota_json(each) for each in found]})
+        more = {"lease_quotas": list(map(asdict, of_leases))} if of_leases else {}
+        print_json({"quotas": [_quota_json(each) for each in found], **more})
         return
     rows = (
         (
@@ -70,12 +95,24 @@ def list_quotas(settings: Settings) -> None:
         )
         for it in found
     )
-    print_table(("of", "keys", "max keys", "bytes", "max bytes"), rows)
+    if found or not of_leases:
+        print_table(("of", "keys", "max keys", "bytes", "max bytes"), rows)
+    if of_leases:
+        by_user = ((printable(it.user), it.used_leases, it.max_leases) for it in of_leases)
+        print_table(("user", "leases", "max leases"), by_user)
 
 
 @app.client_command("remove", "kvraft quota remove item/")
-def remove_quota(settings: Settings, prefix: Prefix) -> None:
-    """Remove the quota of a prefix. Succeeds even if there is none."""
+def remove_quota(settings: Settings, prefix: Prefix = None, *, owner: Owner = None) -> None:
+    """Remove the quota of a prefix, or of a user's leases. Succeeds even if there is none."""
+    if owner is not None and prefix is None:
+        with settings.client() as kv:
+            existed = any(each.user == owner for each in kv.access.lease_quotas())
+            kv.access.set_lease_quota(owner, None)
+        print_removed(settings, f"lease quota of {printable(owner)}", existed=existed)
+        return
+    if prefix is None or owner is not None:
+        raise typer.BadParameter("give either PREFIX or --owner")
     with settings.client() as kv:
         known = {each.prefix for each in kv.access.quotas()}
         name = bytes_of(prefix if bytes_of(prefix) in known else prefix_of(prefix))

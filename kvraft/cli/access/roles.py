@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from kvraft.cli.access import integrations
+from kvraft.cli.access.tokens import warn_of
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
@@ -72,8 +73,8 @@ def set_role(
     """Create a role, or replace all of its grants.
 
     The verbs are `read` and `write` for keys, `lock` for lock names, and `see` for names in
-    listings. `write` does not include `read`. The verbs `operate` (leadership and members) and
-    `admin` (everything) take no target.
+    listings. `write` does not include `read`. The verbs `operate` (leadership and members),
+    `backup` and `admin` (everything) take no target.
 
     A target that ends in / or * is a prefix, so * alone is everything. Any other word is one key or
     lock name. The explicit forms are `key K`, `prefix P`, and `from START to END`, which excludes
@@ -83,8 +84,9 @@ def set_role(
     """
     parsed = _gathered(grants, middleware, idempotent, once, election, celery_beat, apscheduler)
     with settings.client() as kv:
-        kv.access.set_role(name, parsed)
+        change = kv.access.set_role(name, parsed)
     _print_change(settings, f"role {name} set to", "set", parsed)
+    warn_of(change)
 
 
 @app.client_command("list", "kvraft role list -o json")
@@ -138,16 +140,18 @@ def revoke(settings: Settings, name: Name, grants: Annotated[list[str], _GRANTS]
     """
     parsed = [each for text in grants for each in Grant.parse(text)]
     with settings.client() as kv:
-        kv.access.update_role(name, revoke=parsed)
+        change = kv.access.update_role(name, revoke=parsed)
     _print_change(settings, f"role {name} has lost", "revoked", parsed)
+    warn_of(change)
 
 
 @app.client_command("remove", "kvraft role remove billing")
 def remove_role(settings: Settings, name: Name) -> None:
     """Remove a role, also from the users that have it."""
     with settings.client() as kv:
-        kv.access.remove_role(name)
+        change = kv.access.remove_role(name)
     print_done(settings, f"role {name} removed", {"done": "removed"})
+    warn_of(change)
 
 
 def grant_json(given: Grant) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.formats.printable import printable
-from kvraft_client.access import Token
+from kvraft_client.access import AccessChange, Token, UserRemoval
 
 UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
@@ -57,9 +57,9 @@ def create_token(
         made = kv.access.create_token(name, ttl=seconds, label=label)
         if opened is not None:
             opened.write(f"{made.secret}\n")
-    expiry = "never expires" if made.expires is None else f"expires at {_time(made.expires)}"
+    expiry = "never expires" if made.expires is None else f"expires at {time_text(made.expires)}"
     done = f"token {made.id} of {name} {expiry}"
-    answer = {"id": made.id, "expires": _time(made.expires)}
+    answer = {"id": made.id, "expires": time_text(made.expires)}
     if file is not None:
         print_done(settings, f"{done}; it is in {file}", {**answer, "file": str(file)})
     elif settings.as_json:
@@ -81,15 +81,15 @@ def list_tokens(
         users = [each for each in kv.access.users() if name in (None, each.name)]
     if name is not None and not users:
         raise failure(f"error: there is no user {name}")
-    rows = [{"user": user.name, **token_json(each)} for user in users for each in user.tokens]
+    tokens = [(user.name, each) for user in users for each in user.tokens]
     if settings.as_json:
-        print_json({"tokens": rows})
+        print_json({"tokens": [{"user": user, **token_json(each)} for user, each in tokens]})
         return
     print_table(
         ("id", "user", "label", "created", "expires"),
         (
-            (it["id"], printable(it["user"]), printable(it["label"]), it["created"], _expiry(it))
-            for it in rows
+            (it.id, printable(user), printable(it.label), time_text(it.created), expiry(it.expires))
+            for user, it in tokens
         ),
     )
 
@@ -111,25 +111,39 @@ def revoke_token(
             "in $KVRAFT_TOKEN"
         )
     with settings.client() as kv:
-        kv.access.revoke_token(int(token_id))
+        change = kv.access.revoke_token(int(token_id))
     print_done(settings, f"token {token_id} revoked", {"done": "revoked"})
+    warn_of(change)
+
+
+def warn_of(change: AccessChange | UserRemoval) -> None:
+    """Print the warning that the last permanent administrator credential is gone, if it is."""
+    if change.warning:
+        tell(f"warning: {change.warning}")
 
 
 def token_json(token: Token) -> dict[str, Any]:
     return {
         "id": token.id,
         "label": token.label,
-        "created": _time(token.created),
-        "expires": _time(token.expires),
+        "created": time_text(token.created),
+        "expires": time_text(token.expires),
         "expired": token.expires is not None and token.expires <= datetime.now(UTC),
     }
 
 
-def _expiry(row: dict[str, Any]) -> str:
-    return "expired" if row["expired"] else row["expires"] or "never"
+def expiry(at: datetime | None) -> str:
+    """Return the time of an expiry, with the remaining time in its largest unit."""
+    if at is None:
+        return "never"
+    left_s = (at - datetime.now(UTC)).total_seconds()
+    if left_s <= 0:
+        return "expired"
+    unit = next((each for each in "dhm" if left_s >= 2 * UNITS_S[each]), "s")
+    return f"{time_text(at)} (in {round(left_s / UNITS_S[unit])}{unit})"
 
 
-def _time(at: datetime | None) -> str | None:
+def time_text(at: datetime | None) -> str | None:
     return None if at is None else at.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 

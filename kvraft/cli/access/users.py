@@ -1,12 +1,14 @@
 """`kvraft user add|list|grant|revoke|passwd|disable|enable|remove`."""
 
+import shlex
 import sys
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from getpass import getpass
 from typing import Annotated, Any
 
 import typer
 
-from kvraft.cli.access.tokens import token_json
+from kvraft.cli.access.tokens import token_json, warn_of
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
@@ -62,7 +64,12 @@ def list_users(
     settings: Settings,
     name: Annotated[str | None, typer.Argument(help="Show only this user.", metavar="NAME")] = None,
 ) -> None:
-    """List the users with their roles and credentials; `-o json` prints {"users": [...]}."""
+    """List the users with their roles and credentials; `-o json` prints {"users": [...]}.
+
+    A certificate name matches a certificate's URI, DNS name or common name, unless it is marked
+    "common name only". The roles that etcd's API has added as viewer, operator or admin have the
+    prefix "etcd:"; without the prefix, these names are the built-in roles.
+    """
     with settings.client() as kv:
         found = [each for each in kv.access.users() if name in (None, each.name)]
     if name is not None and not found:
@@ -110,9 +117,11 @@ def passwd(
     if remove and new_password_file is not None:
         raise typer.BadParameter("give either --new-password-file or --remove")
     with settings.client() as kv:
-        kv.access.set_password(name, None if remove else _new_password(name, new_password_file))
+        password = None if remove else _new_password(name, new_password_file)
+        change = kv.access.set_password(name, password)
     done = "removed" if remove else "set"
     print_done(settings, f"password of {name} {done}", {"done": done})
+    warn_of(change)
 
 
 @app.client_command("disable", "kvraft user disable billing")
@@ -129,10 +138,20 @@ def enable(settings: Settings, name: Name) -> None:
 
 @app.client_command("remove", "kvraft user remove billing")
 def remove_user(settings: Settings, name: Name) -> None:
-    """Remove a user with its credentials. Its leases and locks expire after their TTL."""
+    """Remove a user with its credentials, and name its leases, which expire after their TTL."""
     with settings.client() as kv:
-        kv.access.remove_user(name)
-    print_done(settings, f"user {name} removed", {"done": "removed"})
+        removal = kv.access.remove_user(name)
+    count, ids = removal.lease_count, removal.lease_ids
+    answer = {"done": "removed", "lease_count": count, "lease_ids": ids} if count else None
+    print_done(settings, f"user {name} removed", answer or {"done": "removed"})
+    if count and not settings.as_json:
+        more = f", and {count - len(ids)} more" if count > len(ids) else ""
+        option = printable(shlex.join(["--owner", name]))
+        typer.echo(f"leases that remain until they expire: {', '.join(map(str, ids))}{more}")
+        typer.echo(
+            f"see `kvraft lease list {option}`, or end them with `kvraft lease revoke {option}`"
+        )
+    warn_of(removal)
 
 
 def _require_change(roles: list[str] | None, certificates: list[str] | None) -> None:
@@ -142,8 +161,9 @@ def _require_change(roles: list[str] | None, certificates: list[str] | None) -> 
 
 def _update(settings: Settings, name: str, done: str = "changed", **changes: Any) -> None:
     with settings.client() as kv:
-        kv.access.update_user(name, **changes)
+        change = kv.access.update_user(name, **changes)
     print_done(settings, f"user {name} {done}", {"done": done})
+    warn_of(change)
 
 
 def _new_password(name: str, file: str | None) -> str:
@@ -152,11 +172,24 @@ def _new_password(name: str, file: str | None) -> str:
     if sys.stdin is None:
         raise failure("error: cannot read the password, because standard input is closed")
     if not sys.stdin.isatty():
-        return sys.stdin.readline().rstrip("\r\n")
+        return _first_line_of_stdin()
     password = getpass(f"New password of {printable(name)}: ")
     if getpass("Repeat the password: ") != password:
         raise failure("error: the password was not set, because the two entries differ")
     return password
+
+
+def _first_line_of_stdin() -> str:
+    """Read a line in the encoding that a byte order mark names, or else in that of the locale."""
+    data, encoding = sys.stdin.buffer.readline(), sys.stdin.encoding
+    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):  # the line may have ended inside a character
+        data, encoding = data + sys.stdin.buffer.read(), "utf-16"
+    elif data.startswith(BOM_UTF8):
+        encoding = "utf-8-sig"
+    try:
+        return data.decode(encoding).partition("\n")[0].rstrip("\r")
+    except UnicodeDecodeError:
+        raise failure(f"error: cannot read the password, because it is not in {encoding}") from None
 
 
 def _user_json(user: User) -> dict[str, Any]:
@@ -165,17 +198,19 @@ def _user_json(user: User) -> dict[str, Any]:
         "enabled": user.enabled,
         "roles": user.roles,
         "certificate_names": user.certificate_names,
+        "common_names": user.common_names,
         "has_password": user.has_password,
         "tokens": [token_json(each) for each in user.tokens],
     }
 
 
 def _user_row(user: User) -> tuple[object, ...]:
+    common_names = (f"{name} (common name only)" for name in user.common_names)
     return (
         printable(user.name),
         "enabled" if user.enabled else "disabled",
         printable(", ".join(user.roles)),
-        "\n".join(map(printable, user.certificate_names)),
+        "\n".join(map(printable, (*user.certificate_names, *common_names))),
         "yes" if user.has_password else None,
         len(user.tokens) or None,
     )

@@ -21,8 +21,10 @@ from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.api.gatekeeper import CATCH_UP_S
 from kvraft.core.access_commands import (
     RECOVERY,
+    AddEtcdUser,
     AddToken,
     AddUser,
+    ChangeUser,
     Grant,
     Mode,
     RevokeToken,
@@ -97,9 +99,8 @@ async def test_no_request_message_has_a_field_for_its_caller():
     async with closed_node() as closed:
         kinds = {method.request.DESCRIPTOR for method in closed.services.methods.values()}
     naming = {kind.name for kind in kinds if {"user", "caller"} & {*kind.fields_by_name}}
-    assert naming == {
-        f"{it}Request" for it in ("Login", "SetPassword", "CreateToken", "CheckAccess")
-    }
+    subjects = "Login SetPassword CreateToken CheckAccess SetLeaseQuota LeaseServiceList"
+    assert naming == {f"{it}Request" for it in subjects.split()}
 
 
 async def test_http_asks_for_a_token_and_judges_each_request_of_a_connection():
@@ -177,9 +178,14 @@ async def test_a_certificate_identifies_its_user_unless_a_token_is_sent(frontend
         (("editor.example",), None, bearer("writer"), "writer"),
         (("editor.example",), None, bearer("unknown"), None),
         (("x.example", "a@editor.example", "*.example"), "EDITOR.example", {}, None),
+        (("x.example",), "of-etcd", {}, "of-etcd"),
+        (("editor.example", "spiffe://example/app"), "of-etcd", {}, "of-etcd"),
+        (("of-etcd",), "writer.example", {}, "writer"),
+        (("of-etcd",), None, {}, None),
     ]
     async with closed_node() as closed:
         await closed.apply(AddUser("app", ("writer",), ("spiffe://example/app",)))
+        await closed.apply(AddEtcdUser("of-etcd"), ChangeUser("of-etcd", grant_roles=("writer",)))
         tls = Certificates(files, client_auth=ClientAuth.REQUIRED)
         address = await closed.address("http" if frontend == "gateway" else frontend, tls)
         for names, common_name, metadata, user in cases:

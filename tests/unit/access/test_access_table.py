@@ -30,6 +30,7 @@ ALLOWED = {
     "lock": {"locker", "admin"},
     "lock or see": {"locker", "viewer", "operator", "admin"},
     "operate": {"operator", "admin"},
+    "backup": {"archiver", "admin"},
     "admin": {"admin"},
 }
 NUMBERS = count(1)
@@ -83,7 +84,7 @@ SERVICES = {
         "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ("user", {}),
         "AddMembers RemoveMember ReplaceMember Begin ConfirmMove": ("operate", {}),
         "TransferLeadership HoldUpgrade StateHash": ("operate", {}),
-        "Snapshot": ("admin", {}),
+        "Snapshot": ("backup", {}),
         "SetLimits": ("admin", {"limits": {"leases": 30_000}}),
         "SetInvariant": ("admin", {"invariant": {"key": b"x"}}),
         "GuardPrefix": ("admin", {"guard": {"prefix": b"x"}}),
@@ -91,9 +92,10 @@ SERVICES = {
     "kvraft.v1.AccessService": {
         "Login": ("public", {"user": "no-such", "password": "wrong"}),
         "WhoAmI": ("no wrong credential", {}),
+        "Logout": ("user", {}),
         "AddUser": ("admin", {"name": "admin"}),
         "UpdateUser RemoveUser UpdateRole RemoveRole": ("admin", NO_SUCH),
-        "SetPassword CreateToken": ("admin", {"user": "no-such"}),
+        "SetPassword CreateToken SetLeaseQuota": ("admin", {"user": "no-such"}),
         "SetRole": ("admin", {"name": "spare"}),
         "RevokeToken": ("admin", {"token_id": 999_999}),
         "SetAccessMode": ("admin", {"mode": "ACCESS_MODE_ON"}),
@@ -120,7 +122,7 @@ SERVICES = {
     "etcdserverpb.Maintenance": {
         "Status Alarm": ("user", {}),
         "Defragment Hash HashKV MoveLeader Downgrade": ("operate", {}),
-        "Snapshot": ("admin", {}),
+        "Snapshot": ("backup", {}),
     },
     "etcdserverpb.Auth": {
         "Authenticate AuthStatus": ("public", {}),

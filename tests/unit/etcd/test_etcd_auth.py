@@ -36,6 +36,7 @@ NO_TOKEN = (3, "etcdserver: user name is empty")
 BAD_TOKEN = (16, "etcdserver: invalid auth token")
 DENIED = (7, "etcdserver: permission denied")
 BAD_LOGIN = (3, "etcdserver: authentication failed, invalid user ID or password")
+NO_ROLE = (9, "etcdserver: role name not found")
 NOT_ENABLED = (9, "etcdserver: authentication is not enabled")
 over_both = pytest.mark.parametrize("protocol", ["grpc", "json"])
 
@@ -156,7 +157,7 @@ async def test_authentication_is_enabled_for_root_and_disabled_by_root(store):
     root = await store.login("root")
 
     assert (await store.do("auth/status"))["enabled"]
-    assert store.node.machine.access.users["root"].certificates == ("root",)
+    assert store.node.machine.access.users["root"].common_names == ("root",)
     for path, fields in (
         ("user/delete", {"name": "root"}),
         ("user/revoke", {"name": "root", "role": "root"}),
@@ -211,8 +212,54 @@ async def test_a_permission_replaces_the_one_on_the_same_range(store):
         assert (await store.call("auth/role/grant", name="r", perm=perm))[0] == 3
 
 
+@pytest.mark.parametrize("name", ["viewer", "operator", "admin"])
+async def test_a_role_with_the_name_of_a_built_in_role_is_an_ordinary_role(store, name):
+    root, _ann, bob = await store.close()
+    assert await store.call("auth/role/get", root, role=name) == NO_ROLE
+    await store.do("auth/role/add", root, name=name)
+    await store.do("auth/role/grant", root, name=name, perm=keys("mine"))
+    await store.do("auth/user/grant", root, user="bob", role=name)
+
+    assert (await store.do("auth/user/get", bob, name="bob"))["roles"] == [name]
+    assert (await store.do("auth/role/get", bob, role=name))["perm"] == [{"key": b64("mine")}]
+    assert (await store.do("auth/role/list", root))["roles"] == sorted([name, "shop"])
+    await store.do("kv/range", bob, **keys("mine"))
+    for path, fields in (("kv/range", keys("z")), ("maintenance/defragment", {})):
+        assert await store.call(path, bob, **fields) == DENIED
+    await store.do("auth/user/revoke", root, name="bob", role=name)
+    assert await store.call("kv/range", bob, **keys("mine")) == DENIED
+    await store.do("auth/role/delete", root, role=name)
+    assert await store.call("auth/role/get", root, role=name) == NO_ROLE
+
+
+async def test_of_the_built_in_roles_only_operator_can_be_granted(store):
+    root, _ann, bob = await store.close()
+    for name in ("viewer", "admin"):
+        assert await store.call("auth/user/grant", root, user="bob", role=name) == NO_ROLE
+    await store.do("auth/user/grant", root, user="bob", role="operator")
+    await store.do("maintenance/defragment", bob)
+
+    await apply(store, As(RECOVERY, ChangeUser("bob", grant_roles=("viewer",))))
+    assert (await store.do("auth/user/get", bob, name="bob"))["roles"] == ["operator", "viewer"]
+    assert (await store.do("auth/role/get", bob, role="viewer"))["perm"] == [keys("\0", "\0")]
+    await store.do("auth/user/revoke", root, name="bob", role="viewer")
+    assert await store.call("kv/range", bob, **keys("z")) == DENIED
+
+
+async def test_before_cluster_version_6_names_keep_their_old_meaning(store, monkeypatch):
+    await store.do("auth/user/add", name="new")
+    monkeypatch.setattr("kvraft.api.etcd.auth.LIFE_CYCLES_SINCE", store.node.machine.version + 1)
+    monkeypatch.setattr(store.node, "upgrades_soon", lambda: False)
+    await store.do("auth/user/add", name="old")
+
+    assert "built in" in (await store.call("auth/role/add", name="viewer"))[1]
+    await store.do("auth/user/grant", user="old", role="viewer")
+    new, old = (store.node.machine.access.users[name] for name in ("new", "old"))
+    assert (new.certificates, new.common_names) == ((), ("new",))
+    assert (old.certificates, old.common_names, old.roles) == (("old",), (), ("viewer",))
+
+
 async def test_what_kvraft_cannot_do_like_etcd_is_refused_with_the_reason(store):
-    assert "built in" in (await store.call("auth/role/add", name="admin"))[1]
     assert "bcrypt" in (await store.call("auth/user/add", name="a", hashedPassword="x"))[1]
     assert "printable" in (await store.call("auth/user/add", name="a\nb"))[1]
     assert (await store.do("auth/user/list")).keys() == {"header"}

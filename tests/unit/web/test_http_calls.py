@@ -54,6 +54,7 @@ UNARY = {
     "ClusterService": ["Status", "Members", "ListInvariants", "ListGuards", "Contention"],
     "AccessService": [
         "WhoAmI", "AddUser", "UpdateUser", "SetPassword", "RemoveUser", "ListUsers", "SetRole",
+        "Logout", "SetLeaseQuota",
         "UpdateRole", "RemoveRole", "ListRoles", "CreateToken", "RevokeToken", "SetAccessMode",
         "AccessStatus", "ListRefusals", "CheckAccess", "SetQuota", "ListQuotas",
     ],

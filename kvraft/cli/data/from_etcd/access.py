@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from getpass import getpass
 
@@ -13,6 +13,7 @@ from kvraft.cli.data.from_etcd.options import EtcdOptions
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.options import Settings, endpoints_of
 from kvraft_client.config import SEPARATOR, configure
+from kvraft_client.credential import read_secret
 from kvraft_client.errors import InvalidRequest
 
 SAFE_WAYS = "--etcd-password-file or $ETCDCTL_PASSWORD"
@@ -34,6 +35,9 @@ class Access:
     credentials: grpc.ChannelCredentials | None = None
     login: Login | None = None
     metadata: Sequence[tuple[str, str]] = field(default=(), repr=False)
+    token: str | None = field(default=None, repr=False)
+    renew_token: Callable[[], str | None] | None = None
+    """Returns the token to use after `token` was refused, for example at the end of a login."""
 
 
 def kvraft_access(settings: Settings) -> Access:
@@ -46,10 +50,12 @@ def kvraft_access(settings: Settings) -> Access:
         cluster=given["cluster"],
     )
     metadata = [("kvraft-cluster", config.cluster)] if config.cluster else []
-    with replace(settings, fails_fast=False).client() as kv:
-        if token := kv.access.token():
-            metadata.append(("authorization", f"Bearer {token}"))
-    return Access("kvraft", config.endpoints, config.credentials, metadata=metadata)
+
+    def token() -> str | None:
+        with replace(settings, fails_fast=False).client() as kv:
+            return kv.access.token()
+
+    return Access("kvraft", config.endpoints, config.credentials, None, metadata, token(), token)
 
 
 def etcd_access(options: EtcdOptions) -> Access:
@@ -94,8 +100,7 @@ def _login(options: EtcdOptions) -> Login | None:
             raise typer.BadParameter("--etcd-password-file needs --etcd-user")
         return None
     if options.password_file is not None:
-        content = path_of(options.password_file).read_text(encoding="utf-8", errors="replace")
-        return Login(user, content.rstrip("\r\n"))
+        return Login(user, read_secret("password", path_of(options.password_file)))
     if password := password or os.environ.get("ETCDCTL_PASSWORD", ""):
         return Login(user, password)
     if sys.stdin is None or not sys.stdin.isatty():

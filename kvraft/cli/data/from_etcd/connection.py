@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from kvraft.cli.data.from_etcd.access import Access
 from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2
 from kvraft_client.config import DEFAULT_TIMEOUT_S
+from kvraft_client.errors import KvraftError
 from kvraft_client.replies import failure_from
 
 CALL_S = 30.0
@@ -83,7 +84,8 @@ class Connection:
             for endpoint in access.endpoints
         ]
         self._current = 0
-        self._token: _Metadata | None = None
+        self._token = access.token
+        """None before a login, and empty if the store needs no token."""
         self.cluster_id: int | None = None
         """The ID in the store's first response, which all later responses must repeat."""
 
@@ -168,6 +170,8 @@ class Connection:
                 code, text = failure.code, error.details() or ""
                 if access.login is not None and text in _OLD_TOKEN:
                     self._token = None
+                elif text in _OLD_TOKEN and self._renewed():
+                    continue
                 elif code not in _PASSING_CODES and text not in _PASSING_TEXTS:
                     raise Rejected(access.name, code, text) from error
             failures[endpoint] = f"{endpoint}: {failure.message}"
@@ -184,12 +188,23 @@ class Connection:
             request = auth_pb2.AuthenticateRequest(name=login.user, password=login.password)
             method = _method(channel, "Auth/Authenticate", auth_pb2.AuthenticateResponse)
             try:
-                self._token = [("token", method(request, limit_s).token)]
+                self._token = method(request, limit_s).token
             except grpc.RpcError as error:
                 if error.details() != _NO_AUTHENTICATION:
                     raise
-                self._token = []
-        return self._token or []
+                self._token = ""
+        return [("token", self._token)] if self._token else []
+
+    def _renewed(self) -> bool:
+        """Replace a token that kvraft has refused, and return whether the new token differs."""
+        if self._access.renew_token is None:
+            return False
+        refused = self._token
+        try:
+            self._token = self._access.renew_token()
+        except KvraftError as error:
+            raise ImportFailed(f"cannot log in to kvraft again: {error}") from error
+        return self._token != refused
 
 
 def _method(channel: grpc.Channel, name: str, kind: type[Message]) -> Any:
