@@ -1,5 +1,7 @@
 """Escapes user-supplied text, so that it cannot control a terminal or forge a log line."""
 
+from datetime import UTC, datetime
+
 
 def printable(given: bytes | str) -> str:
     text = given.decode("utf-8", "backslashreplace") if isinstance(given, bytes) else given
@@ -8,3 +10,8 @@ def printable(given: bytes | str) -> str:
     return "".join(
         each if each.isprintable() else each.encode("unicode_escape").decode() for each in text
     )
+
+
+def printable_time(unix_ms: int) -> str:
+    """Return a wall-clock time to the second, in the same text on every node."""
+    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"

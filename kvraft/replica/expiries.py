@@ -4,11 +4,11 @@ Every user can read a node's warnings and anybody its metrics, so they name no u
 """
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from kvraft.core.access import Access, Credential, User
 from kvraft.core.access_commands import Mode
+from kvraft.formats.printable import printable_time
 from kvraft.problems import Code, Problem
 
 NOTICE_MS: Final = 14 * 86_400_000
@@ -58,9 +58,9 @@ class Expiries:
             return
         if (last := self.admin_unix_ms) is not None and last - unix_ms <= NOTICE_MS:
             code = Code.ADMIN_EXPIRING if unix_ms < last else Code.ADMIN_EXPIRED
-            yield code.of(time=_in_words(last))
+            yield code.of(time=printable_time(last))
         if due := self.due(unix_ms):
-            first = _in_words(due[0].token.expires_unix_ms)
+            first = printable_time(due[0].token.expires_unix_ms)
             yield Code.TOKENS_EXPIRING.of(count=len(due), time=first)
 
 
@@ -74,7 +74,3 @@ def _latest_tokens(user: User) -> list[Credential]:
             lasts[token.name] = until
             found.append(token)
     return found
-
-
-def _in_words(unix_ms: int) -> str:
-    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
