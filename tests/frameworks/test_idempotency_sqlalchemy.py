@@ -68,3 +68,25 @@ def test_a_row_that_is_an_argument_counts_by_its_columns(charge):
     assert charge("key", Customer("a", 1)) == 1
     with pytest.raises(KeyReused):
         charge("key", Customer("a", 1, visits=1))
+
+
+def test_a_row_that_is_an_argument_may_gain_optional_columns(charge):
+    class Next(MappedAsDataclass, DeclarativeBase):
+        pass
+
+    def next_customer():
+        class Customer(Next):
+            __tablename__ = "customers"
+            shop: Mapped[str] = mapped_column(primary_key=True)
+            id: Mapped[int | None] = mapped_column(primary_key=True)
+            visits: Mapped[int] = mapped_column(default=0)
+            note: Mapped[str | None] = mapped_column(default=None)
+            level: Mapped[int] = mapped_column(default=1)
+
+        return Customer
+
+    kind = next_customer()
+    assert [charge("key", Customer("a", 1)), charge("key", kind("a", 1))] == [1, 1]
+    for other in kind("a", 1, note="new"), kind("a", 1, level=2):
+        with pytest.raises(KeyReused):
+            charge("key", other)

@@ -38,7 +38,7 @@ from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
 from kvraft_client.errors import InvalidRequest, KeyReused
 from kvraft_client.idempotency.results import AnnotatedResults
-from kvraft_client.idempotency.signatures import Call, warn_of_listed_fields
+from kvraft_client.idempotency.signatures import Call
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
@@ -253,17 +253,17 @@ class _Reader:
         bound.apply_defaults()
         if self._make is not None:
             values = [self._make(*given, **named)]
-            key = text_of("the key", values[0])
-            warn_of_listed_fields(key, [*values, *bound.arguments.values()])
+            parts = [text_of("the key", values[0])]
         else:
             values = [bound.arguments[each] for each in self._keys]
             parts = [text_of(each, bound.arguments[each]) for each in self._keys]
-            key = parts[0] if len(parts) == 1 else "/".join(map(_without_slash, parts))
-            warn_of_listed_fields(" ".join(parts), values)
+        key = parts[0] if len(parts) == 1 else "/".join(map(_without_slash, parts))
         others = {
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
-        return key, Call(values, others, self._signature.parameters)
+        call = Call(values, others, self._signature.parameters)
+        call.check_key(" ".join(parts), bound.arguments.values())
+        return key, call
 
 
 def _without_slash(part: str) -> str:

@@ -6,6 +6,7 @@ retry is hashed again without them. Every other value is still compared, includi
 both deployments have.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import MISSING, fields, is_dataclass
 from functools import partial
@@ -52,6 +53,25 @@ class Call:
         for kind in dict.fromkeys(each.__class__ for each in self._models):
             known = self.names.setdefault(kind.__name__, [])
             known += [each for each in _field_names(kind) if each not in known]
+
+    def check_key(self, text: str, others: Iterable[Any]) -> None:
+        """Warn if the text of the idempotency key lists the fields of a model.
+
+        Args:
+            text: The key's text.
+            others: Further values from which the key may have been built.
+        """
+        if not any(each in text for each in ("=", '":', "':")):
+            return
+        for value in (*_flattened(self._key), *others, *self._models):
+            if _lists_fields(text, value):
+                warn(
+                    f"the call will run twice if {value.__class__.__name__} gains a field between "
+                    "a call and its retry, because the text of the idempotency key lists that "
+                    "model's fields. Build the key from an ID. A new key does not find the earlier "
+                    "calls, so deploy that change while none of them can be retried"
+                )
+                return
 
     def final_fingerprint(self) -> str:
         """Hash the idempotency key's objects again after the idempotent function has run.
@@ -151,8 +171,23 @@ def _has_default_field(name: str, model: Any) -> bool:
             return True
         return _is_default(getattr(model, name), kind.model_fields[name], dict(model))
     (field,) = (each for each in fields(model) if each.name == name)
-    default = field.default if field.default_factory is MISSING else field.default_factory()
-    return default is not MISSING and _is_default(getattr(model, name), default, {})
+    if field.default_factory is not MISSING:
+        default = field.default_factory()
+    elif field.default is MISSING:
+        return False
+    else:
+        default = _column_default(kind, name, field.default)
+    return _is_default(getattr(model, name), default, {})
+
+
+def _column_default(kind: type, name: str, declared: object) -> object:
+    """Return a dataclass field's default, which SQLAlchemy 2.1 moves to the mapped column."""
+    sqlalchemy = sys.modules.get("sqlalchemy")
+    mapper = sqlalchemy and sqlalchemy.inspect(kind, raiseerr=False)
+    if mapper is None or name not in mapper.columns:
+        return declared
+    default = mapper.columns[name].default
+    return default.arg if default is not None and default.is_scalar else None
 
 
 def _is_default(value: object, default: Any, siblings: dict[str, Any]) -> bool:
@@ -172,20 +207,9 @@ def _is_default(value: object, default: Any, siblings: dict[str, Any]) -> bool:
     return is_same_value(value, default)
 
 
-def warn_of_listed_fields(key: str, values: Iterable[Any]) -> None:
-    """Warn if the text of an idempotency key lists the fields of a model among the values."""
-    if not any(each in key for each in ("=", '":', "':")):
-        return
-    for value in values:
-        if type(value) in (tuple, list):
-            warn_of_listed_fields(key, value)
-        elif _lists_fields(key, value):
-            warn(
-                f"the call will run twice if {value.__class__.__name__} gains a field between a "
-                "call and its retry, because the text of the idempotency key lists that model's "
-                "fields. Build the key from an ID. A new key does not find the earlier calls, so "
-                "deploy that change while none of them can be retried"
-            )
+def _flattened(values: Iterable[Any]) -> Iterator[Any]:
+    for each in values:
+        yield from _flattened(each) if type(each) in (tuple, list) else [each]
 
 
 def _lists_fields(key: str, value: Any) -> bool:

@@ -356,6 +356,7 @@ class Pair(NamedTuple):
         (["order", "day"], Line(sku="a/b")),
         (lambda order: order, Line(sku="a")),
         (lambda order: f"shop/{order}", Line(sku="a")),
+        (lambda order: repr(order["line"]), {"line": Line(sku="a")}),
         (lambda order: order.model_dump_json(), Line(sku="a")),
     ],
 )
