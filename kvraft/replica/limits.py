@@ -191,12 +191,16 @@ class ReplicaLimits:
     these updates to a tenth of the event loop's time.
     """
     lock_grace_ms: int = 1_000
-    """Time that a client has to reconnect after its lock request's stream breaks. After this time,
-    the node releases the lock request.
+    """Time that a client has to reconnect after its lock request's stream breaks. Only time in
+    which the cluster commits entries counts. The node then releases the lock request.
+    """
+    lock_probe_ms: int = 250
+    """Pause between the log entries with which a node checks that the cluster commits entries,
+    while the node waits for the client of a lock request to reconnect.
     """
     lock_retry_ms: int = 500
-    """Delay before a node retries a failed keepalive or release that it sent on behalf of a
-    client's lock request. The delay is about the duration of an election.
+    """Delay before a node retries a failed keepalive that it sent on behalf of a client's lock
+    request. The delay is about the duration of an election.
     """
 
 

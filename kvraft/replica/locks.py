@@ -3,6 +3,8 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
+from math import inf
 
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Acquire, Attach, Command, Outcome, Reason, Release
@@ -121,9 +123,47 @@ class Waiter:
 # The node therefore waits for a grace period before it releases the client's lock request. It skips
 # the release if the log shows that the client has retried or has confirmed holding the lock. If the
 # release fails, the request eventually expires because it gets no more keepalives.
+#
+# The client's retry needs a working cluster. The grace period is therefore counted in probes that
+# pass through the log, so it stands still while the leader stalls or this node lags.
 
 
 Submit = Callable[[Command, float, Done], object]
+PROBE = Attach(((1 << 63) - 1,))
+"""A keepalive for a lock request that does not exist, which all versions ignore."""
+
+
+class _Probes:
+    """Sends commands without effect through the log, one at a time and with pauses in between."""
+
+    def __init__(
+        self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
+    ) -> None:
+        self._limits = limits
+        self._machine = machine
+        self._submit = submit
+        self.applied = 0
+        """Number of probes that this node has applied."""
+        self.failed_after = -inf
+        """The value of `applied` when a probe last failed."""
+        self._next_at = 0.0
+        self._awaited_index = inf
+
+    def step(self, now: float) -> None:
+        pause_s = self._limits.lock_probe_ms / 1000
+
+        def done(outcome: Answer | Denied) -> None:
+            if isinstance(outcome, Answer):
+                self._awaited_index = outcome.index
+            else:
+                self.failed_after, self._next_at = self.applied, now + pause_s
+
+        if self._machine().index >= self._awaited_index:
+            self.applied += 1
+            self._awaited_index, self._next_at = inf, now + pause_s
+        elif now >= self._next_at:
+            self._next_at = inf
+            self._submit(PROBE, now + self._limits.lock_grace_ms / 1000, done)
 
 
 @dataclass(slots=True, eq=False)
@@ -131,7 +171,7 @@ class _PendingRelease:
     command: Release
     index: int
     deadline: float
-    """Time of the next attempt to release the lock request."""
+    """The count of applied probes at which the node next tries to release the lock request."""
     give_up_at: float
     unauthorized: Permit | None
     """The client, if the store may not have accepted it as the owner of the lock request."""
@@ -147,6 +187,12 @@ class PendingReleases:
         self._machine = machine
         self._submit = submit
         self.by_key: dict[bytes, _PendingRelease] = {}
+        """The pending releases, oldest first."""
+        self._probes = _Probes(limits, machine, submit)
+        self._grace_probes = limits.lock_grace_ms // limits.lock_probe_ms + 2
+        """The first probe can arrive at once. The last one follows the grace period after a pause,
+        in which a retry that has waited for the same stall as the previous probe is applied.
+        """
         self._deadlines: Deadlines[_PendingRelease] = Deadlines()
 
     def add(self, waiter: Waiter, now: float) -> None:
@@ -157,7 +203,7 @@ class PendingReleases:
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
         give_up_at = now + self._machine().limits.attach_ms / 1000
-        release_at = now + self._limits.lock_grace_ms / 1000
+        release_at = self._probes.applied + self._grace_probes
         unauthorized = waiter.permit if waiter.standing is None else None
         pending = _PendingRelease(command, waiter.index, release_at, give_up_at, unauthorized)
         self._drop(waiter.key)
@@ -172,31 +218,34 @@ class PendingReleases:
 
     def step(self, now: float) -> None:
         """Release the lock requests whose grace period has passed."""
-        for pending in self._deadlines.take_due(now):
+        for key in list(takewhile(lambda key: now >= self.by_key[key].give_up_at, self.by_key)):
+            self._drop(key)
+        probes = self._probes
+        probes.step(now)
+        if probes.applied < probes.failed_after + self._grace_probes:
+            return  # the retries of clients may have failed too, so they get a new grace period
+        for pending in self._deadlines.take_due(probes.applied):
             key = pending.command.key
             assert key is not None, "a pending release has a key"
             found = self._machine().acquisition(key)
-            is_over = found is not None and found.standing is LockRequestState.ENDED
-            if is_over or now >= pending.give_up_at:
+            if found is not None and found.standing is LockRequestState.ENDED:
                 del self.by_key[key]
             else:
-                self._release(key, pending, now)
+                self._release(key, pending)
 
     def clear(self) -> None:
         """Cancel all scheduled lock releases, as this node may have missed a client's retry."""
         for key in list(self.by_key):
             self._drop(key)
 
-    def _release(self, key: bytes, pending: _PendingRelease, now: float) -> None:
-        retry_at = now + self._limits.lock_retry_ms / 1000
-
+    def _release(self, key: bytes, pending: _PendingRelease) -> None:
         def done(outcome: Answer | Denied) -> None:
             if self.by_key.get(key) is not pending:
                 return
             if isinstance(outcome, Answer):
                 del self.by_key[key]
             else:
-                pending.deadline = retry_at
+                pending.deadline = self._probes.applied + self._grace_probes
                 self._deadlines.add(pending)
 
         access, client = self._machine().access, pending.unauthorized

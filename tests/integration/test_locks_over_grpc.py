@@ -14,6 +14,7 @@ import pytest
 from own_time import own_time
 from processes import kill
 from service_wire import Failed, failing, failure_of
+from waiting import until as wait_for
 
 from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
@@ -24,6 +25,7 @@ from kvraft.v1 import (
     lock_pb2,
     lock_pb2_grpc,
 )
+from kvraft_client import Client
 
 TIMEOUT_S = 40
 
@@ -299,6 +301,35 @@ def stopped(pids: list[int]) -> Iterator[None]:
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.slow
+def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
+    cluster: LocalCluster,
+) -> None:
+    with Client(cluster.endpoints) as kv:
+        name = wait_for(lambda: kv.status()[0].leader)
+    leader = [node.name for node in cluster.nodes].index(name)
+    follower, other = (node for node in range(3) if node != leader)
+
+    async def part(stubs: Stubs) -> None:
+        holder = Stream(stubs, leader)
+        await holder.granted()
+        assert await stubs.confirm(holder.key, leader)
+        waiting = [Stream(stubs, follower) for _ in range(5)]
+        places = [(await each.queued()).place for each in waiting]
+        # The other follower stalls too, or it would help to replace the leader.
+        with stopped([cluster.nodes[node].pid() for node in (leader, other)]):
+            for each in waiting:
+                each.call.cancel()
+            await asyncio.sleep(GIVEN_UP_S / 2)
+            again = asyncio.gather(*(reattached(stubs, leader, each.key) for each in waiting))
+            await asyncio.sleep(GIVEN_UP_S * 0.7)
+        assert [each.place for each in await again] == places
+        await asyncio.sleep(2 * GIVEN_UP_S)
+        assert {each.place for each in (await stubs.describe()).waiters} == {*places}
+
+    run_with_stubs(cluster, part)
 
 
 def test_a_node_without_a_leader_ends_its_streams_unknown(cluster: LocalCluster) -> None:

@@ -6,7 +6,7 @@ from kvraft.core.commands import Acquire, Command, Entry, Outcome, Reason, Relea
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.locks import LockHub, Waiter
+from kvraft.replica.locks import PROBE, LockHub, Waiter
 from kvraft.replica.outcomes import Answer, Denied, Done
 
 SMALL = replace(ReplicaLimits(), lock_streams=5, lock_wakes=2)
@@ -29,6 +29,7 @@ class LockHubHarness:
         self.behind: list[Entry] = []
         self.woken = 0
         self.waiting: list[tuple[Command, float, Done]] = []
+        self.probes: list[Done] = []
         self.calls: list[int] = []
         self.hub = LockHub(self, limits, lambda: self.machine, self.submit)
 
@@ -45,7 +46,10 @@ class LockHubHarness:
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
         assert deadline > self.time
-        self.waiting.append((command, deadline, done))
+        if command == PROBE:
+            self.probes.append(done)
+        else:
+            self.waiting.append((command, deadline, done))
 
     # -- by hand
 
@@ -117,7 +121,16 @@ class LockHubHarness:
     def wait(self) -> None:
         """Let enough time pass for everything, in steps."""
         for _ in range(40):
-            self.tick(0.3)
+            self.work(0.3)
+
+    def work(self, seconds: float, *, catches_up: bool = False) -> None:
+        """Let time pass in a cluster that commits the hub's probes at once."""
+        for _ in range(round(seconds / 0.01)):
+            self.tick(0.01)
+            while self.probes:
+                self.probes.pop()(self.apply(PROBE))
+            if catches_up:
+                self.catch_up()
 
     def tick(self, seconds: float = 0.0, *, is_led: bool = True) -> None:
         self.time += seconds

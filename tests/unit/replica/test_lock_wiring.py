@@ -70,6 +70,23 @@ def test_a_waiter_at_the_leader_is_kept(rig) -> None:
     assert 8 <= attached <= 9
 
 
+def test_a_waiter_that_reconnects_during_a_stall_keeps_its_position(rig) -> None:
+    rig.submit(acquire(b"holder"))
+    first, _second = opened(rig, acquire(b"a")), opened(rig, acquire(b"b"))
+    rig.tick()
+    rig.consensus.commit()
+    assert shown(first.take()) == ("queued", 0)
+    first.close()
+    for _ in range(11):  # nothing is committed, and the client's retry is not read
+        rig.tick(0.1)
+    again = opened(rig, acquire(b"a"))
+    for _ in range(30):
+        rig.consensus.commit()
+        rig.tick(0.1)
+
+    assert shown(again.take()) == ("queued", 0)
+
+
 def test_an_unattended_wait_ends_by_the_leaders_ticks(rig) -> None:
     """Control: without signs of life, the leader's ticks end the wait."""
     for key in (b"1", b"2"):

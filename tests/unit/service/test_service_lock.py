@@ -120,8 +120,7 @@ async def test_a_cancelled_stream_leaves_no_waiter(wire: Wire) -> None:
     await stream.next()
     stream.call.cancel()
     await until(lambda: not len(wire.node.locks))
-    poll(wire.node, 1.1)
-    await until(lambda: wire.node.machine.place_count == 1)
+    await until(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 1)
     released = [command for command, _ in wire.node.submitted if isinstance(command, Release)]
     assert released == [Release(key=b"a", end_lease=True, unless_confirmed=True)]
 
@@ -136,8 +135,7 @@ async def test_a_stream_cancelled_before_its_answer_leaves_no_waiter(wire: Wire)
     wire.node.hold = False
     wire.node.release()
     assert wire.node.machine.place_count == 1
-    poll(wire.node, 1.1)
-    await until(lambda: wire.node.machine.place_count == 0)
+    await until(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 0)
 
 
 async def test_a_grant_that_was_sent_is_kept(wire: Wire) -> None:

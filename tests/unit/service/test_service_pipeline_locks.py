@@ -98,10 +98,12 @@ async def test_a_broken_stream_removes_its_waiters(wire: Wire, node: ScriptedNod
     node.clock = lambda: now
     pipe.call.cancel()
     await until_left(node, 0)
-    now += 5.0  # the grace of a reconnect is over
-    node.tick()
-    commands = [command for command, _ in node.submitted]
-    assert commands[-1] == Release(key=b"2", end_lease=True, unless_confirmed=True)
+    for _ in range(50):  # until the grace period for a reconnection is over
+        now += 0.1
+        node.tick()
+        await asyncio.sleep(0)
+    released = [command for command, _ in node.submitted if isinstance(command, Release)]
+    assert released == [Release(key=b"2", end_lease=True, unless_confirmed=True)]
 
 
 async def test_a_client_that_has_closed_its_side_still_gets_answers(pipe: Pipe, wire: Wire) -> None:
