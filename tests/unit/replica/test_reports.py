@@ -1,12 +1,14 @@
 """What members tell each other once a second, and the limits that follow from it."""
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
 from kvraft.core.commands import Limit, Put, Reason, SetLimits
 from kvraft.core.limits import RequestLimits
 from kvraft.problems import Code
+from kvraft.replica.activity import Activity, ClusterActivity
 from kvraft.replica.forwarding import Report, decode, encode
 from kvraft.replica.reports import SINCE_VERSION, TEXT_BYTES, shortened
 
@@ -168,3 +170,49 @@ def test_what_a_node_said_before_it_went_back_to_an_older_version_does_not_stay(
     rig.replica.tell_peers(0)
 
     assert not rig.replica.status().heard
+
+
+# -- Activity
+
+
+@pytest.fixture
+def activity(rig):
+    """The activity of a node that serves 10 requests between two reports, in one second."""
+    totals = (Activity(number, 10 * number, number, 4 * number, number / 50) for number in count())
+    made = rig.replica.reports.activity = ClusterActivity("n1", lambda: next(totals))
+    know(rig, 6, "n2")
+    know(rig, 5, "n3")
+    rig.replica.tell_peers(0)
+    return made
+
+
+def sample_after(rig, activity, *reported: Activity):
+    for each in reported:
+        rig.replica.on_peer_message("n2", encode(Report(free_disk_bytes=1, activity=each)))
+    rig.tick(1.0)
+    rig.replica.tell_peers(0)
+    return activity.history[-1][1:]
+
+
+def test_only_peers_that_can_read_it_get_the_activity(rig, activity):
+    sample_after(rig, activity)
+    told = {peer: decode(payload).activity for peer, payload in rig.consensus.sent[-2:]}
+
+    assert told == {"n2": Activity(1, 10, 1, 4, 0.02), "n3": None}
+
+
+def test_the_rates_of_the_members_are_added_up(rig, activity):
+    assert sample_after(rig, activity, Activity(2, 60, 4)) == (40, 3, pytest.approx(5), ("n3",))
+
+
+def test_reports_that_arrive_unevenly_lose_no_error_and_leave_no_gap(rig, activity):
+    assert sample_after(rig, activity, Activity(1, 30, 8), Activity(1, 30))[:2] == (40, 5)
+    assert sample_after(rig, activity)[0] == 40
+
+
+def test_a_silent_member_is_missing_until_it_reports_again(rig, activity):
+    sample_after(rig, activity, Activity(1, 30))
+    *_, (requests, _, _, missing) = (sample_after(rig, activity) for _ in range(3))
+    assert (requests, missing) == (10, ("n2", "n3"))
+    assert sample_after(rig, activity, Activity())[3] == ("n2", "n3")  # it has just restarted
+    assert sample_after(rig, activity, Activity(1, 5))[::3] == (15, ("n3",))
