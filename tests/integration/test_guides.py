@@ -2,13 +2,15 @@
 
 import json
 import os
+import re
 import subprocess
+import sys
 import warnings
 from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from doc_examples import blocks, commands, run_python, run_shell, run_watch
+from doc_examples import DEFAULT_ENDPOINTS, blocks, commands, run_python, run_shell, run_watch
 
 import kvraft_client
 from kvraft_client import Client
@@ -57,7 +59,7 @@ def test_the_snippets_of_the_client(module_cluster):
 
 
 def test_the_examples_of_locks(module_cluster, tmp_path):
-    fenced, elected = (run_python(code, module_cluster) for code in blocks(LOCKS, "python"))
+    fenced, elected = (run_python(code, module_cluster) for code in blocks(LOCKS, "python")[:2])
     assert fenced == "rejected: STALE_FENCE\nrejected: FENCE_REQUIRED\n"
     assert elected == "True\nNone\n"
 
@@ -67,6 +69,33 @@ def test_the_examples_of_locks(module_cluster, tmp_path):
         run_shell(words, module_cluster, tmp_path)
     with Client(module_cluster.endpoints) as kv:
         assert kv.get("report/today") == "done"
+
+
+IN_ASYNCIO = f"""
+import asyncio, contextlib, signal
+from kvraft_client import AsyncClient
+
+async def main():
+    {re.search("`(asyncio.get_running_loop.*)`", LOCKS)[1]}
+    async with AsyncClient("{DEFAULT_ENDPOINTS}") as kv, kv.election("scheduler") as election:
+        print("elected", flush=True)
+        await election.lost.wait()
+
+with contextlib.suppress(asyncio.CancelledError):
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("code", [blocks(LOCKS, "python")[2], IN_ASYNCIO], ids=["sync", "asyncio"])
+def test_an_elected_service_hands_over_on_sigterm(module_cluster, code):
+    command = [sys.executable, "-c", code.replace(DEFAULT_ENDPOINTS, module_cluster.endpoints)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as service:
+        try:
+            assert service.stdout.readline() == "elected\n"
+        finally:
+            service.terminate()
+    with Client(module_cluster.endpoints) as kv, kv.election("scheduler", wait=0) as successor:
+        assert (service.returncode, successor.is_leader) == (0, True)
 
 
 def test_the_examples_of_the_shell(module_cluster, tmp_path):
