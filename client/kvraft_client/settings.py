@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from math import inf, isfinite
 from os import getpid
-from threading import Condition, RLock, Thread
+from threading import Condition, RLock, Thread, local
 from types import MappingProxyType
 from typing import Any, TypeVar, overload
 from weakref import WeakValueDictionary
@@ -53,12 +53,32 @@ class InvalidSetting(WrongType, ValueError):  # noqa: N818 - like the client's o
     """The value of a setting cannot be converted to the requested type."""
 
 
+class _Listing(local):
+    """The names that this thread's latest iteration over a `Settings` object has yielded.
+
+    `dict(settings)` first lists the names and then looks each one up, so a setting can be deleted
+    in between. That lookup gets the listed value. The names are recognized by their identity, and
+    only once, so any other lookup of a deleted setting still fails.
+    """
+
+    def __init__(self) -> None:
+        self.owner = 0
+        """The `id` of the `Settings` object."""
+        self.unread: dict[int, tuple[str, str]] = {}
+        """The name and value of each setting that has not been looked up, by the name's `id`."""
+
+
+_listing = _Listing()
+
+
 class Settings(Mapping[str, str]):
     """A read-only mapping that caches the keys under a prefix.
 
     `Settings("shop/")["colour"]` returns the value of the key `shop/colour` as a string. Each
     process loads all values on its first read, and a background thread then keeps them up to date
     with a watch.
+
+    A setting whose key does not exist has its value from `defaults`, if any.
 
     The cached values can be a few milliseconds older than the values in the store. If you need the
     latest values, call `refresh()`.
@@ -85,6 +105,7 @@ class Settings(Mapping[str, str]):
         prefix: Data,
         *,
         endpoints: str | None = None,
+        defaults: Mapping[str, str] | None = None,
         fallback: Mapping[str, str] | None = None,
     ) -> None:
         """Creating the object does not contact the cluster.
@@ -92,14 +113,15 @@ class Settings(Mapping[str, str]):
         Args:
             prefix: The key prefix, including its separator, as in "shop/".
             endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
-            fallback: Values to use until the process has loaded the settings once. With `{}`, `get`
-                returns its default instead of raising Unavailable.
+            defaults: Values of the settings whose keys do not exist in the store.
+            fallback: Values to use until the process has loaded the settings once, in addition to
+                `defaults`. With `{}`, reads use only the defaults instead of raising Unavailable.
 
         Raises:
             InvalidRequest: `prefix` ends with a letter or digit instead of a separator.
-            TypeError: A name or value in `fallback` is not a string.
+            TypeError: A name or value in `defaults` or `fallback` is not a string.
         """
-        self._copy = _Copy(as_prefix(prefix))
+        self._copy = _Copy(as_prefix(prefix), _strings("defaults", defaults or {}))
         text = self._copy.prefix.decode(errors="replace")
         if text[-1:].isalnum():
             raise InvalidRequest(
@@ -107,10 +129,9 @@ class Settings(Mapping[str, str]):
                 f"part of each setting's name: write {text + '/'!r}"
             )
         self._endpoints = endpoints
-        self._fallback = None if fallback is None else dict(fallback)
-        for name, value in (self._fallback or {}).items():
-            if not (isinstance(name, str) and isinstance(value, str)):
-                raise TypeError(f"fallback must map strings to strings, not {name!r} to {value!r}")
+        self._fallback = (
+            None if fallback is None else self._copy.defaults | _strings("fallback", fallback)
+        )
         _every[id(self)] = self
 
     def __del__(self) -> None:
@@ -123,7 +144,16 @@ class Settings(Mapping[str, str]):
 
     def __getitem__(self, name: str) -> str:
         copy = self._copy
-        return (copy.values if copy.watched_by == getpid() else self._values())[name]
+        values = copy.values if copy.watched_by == getpid() else self._values()
+        if _listing.unread and _listing.owner == id(self):
+            listed = _listing.unread.pop(id(name), None)
+            if listed is not None:
+                return values.get(name, listed[1])
+        return values[name]
+
+    def __contains__(self, name: object) -> bool:
+        copy = self._copy
+        return name in (copy.values if copy.watched_by == getpid() else self._values())
 
     @overload
     def get(self, name: str, /) -> str | None: ...
@@ -223,7 +253,9 @@ class Settings(Mapping[str, str]):
             ) from None
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self.all())
+        values = self.all()
+        _listing.owner, _listing.unread = id(self), {id(each[0]): each for each in values.items()}
+        return iter(values)
 
     def __len__(self) -> int:
         return len(self.all())
@@ -242,7 +274,8 @@ class Settings(Mapping[str, str]):
     def all(self) -> Mapping[str, str]:
         """Return all settings at one store revision, so that related settings are consistent.
 
-        Prefer this method to `dict(settings)`, which reads each setting separately.
+        Prefer this method to `dict(settings)`, which reads each setting separately, and can
+        therefore combine values of different revisions.
 
         Raises:
             Unavailable: The settings were never loaded, and there is no `fallback`.
@@ -279,7 +312,7 @@ class Settings(Mapping[str, str]):
         """Stop the watch and discard the cached values. The next read loads them again."""
         detect_fork()
         with _lock:
-            copy, self._copy = self._copy, _Copy(self._copy.prefix)
+            copy, self._copy = self._copy, _Copy(self._copy.prefix, self._copy.defaults)
         copy.close()
 
     def _values(self) -> dict[str, str]:
@@ -315,12 +348,14 @@ class Settings(Mapping[str, str]):
 class _Copy:
     """Base class for one process's cache of the settings. Subclasses load the values."""
 
-    def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
+    def __init__(
+        self, prefix: bytes, defaults: dict[str, str], previous: "_Copy | None" = None
+    ) -> None:
         """Create a cache. Values copied from a `previous` cache count as stale until reloaded."""
-        self.prefix, self.pid = prefix, getpid()
+        self.prefix, self.defaults, self.pid = prefix, defaults, getpid()
         self.values: dict[str, str] = {} if previous is None else previous.values
-        """The cached settings. Updates replace the whole dictionary, so readers see a single
-        revision.
+        """The cached settings, including the defaults. Updates replace the whole dictionary, so
+        readers see a single revision.
         """
         self.fresh_at: float = -inf if previous is None else previous.fresh_at
         self.is_cut_off = True
@@ -339,7 +374,7 @@ class _Copy:
         return Unavailable(f"{text}: {self._error or 'timed out'}")
 
     def _loaded(self, values: dict[str, str]) -> None:
-        self.values, self.fresh_at = values, boot_time()
+        self.values, self.fresh_at = self.defaults | values, boot_time()
         self.is_cut_off, self._error = False, None
         if self.has_warned:
             self.has_warned = False
@@ -366,7 +401,7 @@ class _PolledCopy(_Copy):
     """
 
     def __init__(self, previous: _Copy, kv: Client) -> None:
-        super().__init__(previous.prefix, previous)
+        super().__init__(previous.prefix, previous.defaults, previous)
         self._kv, self._lock = kv, RLock()
         self._due_at = -inf
 
@@ -401,7 +436,7 @@ class _WatchedCopy(_Copy):
     """A cache that a background thread updates from a watch."""
 
     def __init__(self, previous: _Copy, kv: Client) -> None:
-        super().__init__(previous.prefix, previous)
+        super().__init__(previous.prefix, previous.defaults, previous)
         self._kv, self._started_at = kv, boot_time()
         self._news = Condition()
         self._requested, self._served = 1, 0
@@ -521,7 +556,7 @@ class _WatchedCopy(_Copy):
                 values = dict(self.values)
                 for each in changes:
                     self._apply(each, values)
-                self.values = values
+                self.values = self.defaults | values
                 changes.clear()
             self.fresh_at = boot_time()
 
@@ -530,6 +565,13 @@ class _WatchedCopy(_Copy):
             values[self._name(event.key)] = _text(event.entry.value)
         else:
             values.pop(self._name(event.key), None)
+
+
+def _strings(argument: str, given: Mapping[str, str]) -> dict[str, str]:
+    for name, value in given.items():
+        if not (isinstance(name, str) and isinstance(value, str)):
+            raise TypeError(f"{argument} must map strings to strings, not {name!r} to {value!r}")
+    return dict(given)
 
 
 def _as_bool(text: str) -> bool:

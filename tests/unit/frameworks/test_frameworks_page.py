@@ -42,10 +42,17 @@ def test_settings(kv, capsys):
     names["settings"].close()
 
 
+def test_settings_with_defaults(kv, capsys):
+    names = {"Settings": Settings}
+    exec(example("Settings", 1), names)
+    assert capsys.readouterr().out == "the fee is 0\n"
+    names["settings"].close()
+
+
 def test_settings_with_a_fallback(closed_endpoint, monkeypatch):
     monkeypatch.setenv("KVRAFT_ENDPOINTS", closed_endpoint)
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
     names = {"Settings": Settings}
-    exec(example("Settings", 1), names)
+    exec(example("Settings", 2), names)
     assert names["settings"]["checkout"] == "off"
     shared.close()

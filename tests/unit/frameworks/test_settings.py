@@ -2,6 +2,7 @@
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from subprocess import run
 from threading import enumerate as enumerate_threads
 
@@ -31,7 +32,7 @@ def test_they_are_read_like_a_dictionary_and_follow_every_change(settings, kv):
         settings["size"]
     before = settings.all()
     kv.txn(then=[operations.put("shop/size", "9"), operations.delete("shop/colour")])
-    until(lambda: settings.all() == {"size": "9"})  # dict() reads the keys before their values
+    until(lambda: settings.all() == {"size": "9"})
     assert dict(settings) == {"size": "9"}
     assert dict(before) == {"colour": "blue"}
     assert settings.cut_off_s == 0
@@ -46,6 +47,66 @@ def test_a_key_can_be_deleted_during_an_iteration(settings, kv, view):
     kv.delete("shop/size")
     until(lambda: "size" not in settings)
     assert [first, *iterator] == expected
+
+
+@pytest.mark.parametrize(
+    "copy",
+    [dict, lambda given: {**given}, lambda given: {name: given[name] for name in given}],
+    ids=["dict", "unpacking", "comprehension"],
+)
+def test_a_key_can_be_deleted_while_the_settings_are_copied(kv, copy):
+    class Interrupted(Settings):
+        def __getitem__(self, name):
+            kv.delete("shop/size")
+            self.refresh()
+            return super().__getitem__(name)
+
+    kv.txn(then=[operations.put("shop/colour", "blue"), operations.put("shop/size", "9")])
+    with closing(Interrupted("shop/")) as settings:
+        copied = copy(settings)
+        assert copied == {"colour": "blue", "size": "9"}
+        assert {type(name) for name in copied} == {str}
+        with pytest.raises(KeyError):
+            [settings[name] for name in copied]
+
+
+def test_listing_the_names_keeps_no_old_value_alive(settings, kv):
+    kv.put("shop/size", "9")
+    colour, size = settings
+    kv.txn(then=[operations.put("shop/colour", "red"), operations.delete("shop/size")])
+    settings.refresh()
+
+    assert (settings[colour], settings.get(size), size in settings) == ("red", None, False)
+    with pytest.raises(KeyError):
+        settings["size"]
+    with closing(Settings("other/")) as other, pytest.raises(KeyError):
+        other[size]
+
+
+def test_a_default_applies_while_its_key_does_not_exist(kv):
+    kv.put("shop/colour", "blue")
+    defaults = {"fee": "0", "colour": "grey"}
+    with closing(Settings("shop/", defaults=defaults, fallback={"late": "1"})) as settings:
+        assert dict(settings) == settings.all() == {"fee": "0", "colour": "blue"}
+        assert (settings.get_int("fee", 5), "fee" in settings, len(settings)) == (0, True, 2)
+        kv.txn(then=[operations.put("shop/fee", "3"), operations.delete("shop/colour")])
+        until(lambda: settings.all() == {"fee": "3", "colour": "grey"})
+        kv.delete("shop/fee")
+        assert settings.refresh() == defaults
+        settings.close()
+        assert settings.all() == defaults
+    with pytest.raises(TypeError, match="defaults must map strings to strings, not 'fee' to 0"):
+        Settings("shop/", defaults={"fee": 0})
+
+
+def test_defaults_hide_an_outage_only_with_a_fallback(closed_endpoint, monkeypatch):
+    monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
+    given = {"endpoints": closed_endpoint, "defaults": {"fee": "0", "checkout": "on"}}
+    with pytest.raises(Unavailable):
+        Settings("shop/", **given).get("fee")
+    careful = Settings("shop/", **given, fallback={"checkout": "off"})
+    assert careful.all() == {"fee": "0", "checkout": "off"}
+    shared.close()
 
 
 @pytest.mark.parametrize(
