@@ -7,7 +7,8 @@ message can quote a value.
 
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache, lru_cache
 from sys import modules
@@ -77,6 +78,16 @@ def mark_as_background() -> None:
     requests. Lease renewals are an example.
     """
     current.set(UNOBSERVED)
+
+
+@contextmanager
+def recording(*, calls: bool) -> Iterator[None]:
+    """Record or omit the calls inside the `with` block, whatever applies outside it."""
+    before = current.set(None if calls else UNOBSERVED)
+    try:
+        yield
+    finally:
+        current.reset(before)
 
 
 class _Instruments:

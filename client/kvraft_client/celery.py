@@ -20,6 +20,7 @@ from celery.schedules import crontab
 
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.roster import RENEW_S, Roster
+from kvraft_client._telemetry import recording
 from kvraft_client.errors import InvalidRequest, KvraftError
 from kvraft_client.schedules import CLOCKS_S, RETRY_S, Record, Schedule, end
 
@@ -75,7 +76,8 @@ class Scheduler(beat.Scheduler):
         self.install_default_entries(self.schedule)
         self._built_in = set(self.schedule) - configured
         try:
-            self._declare()
+            with recording(calls=False):
+                self._declare()
         except InvalidRequest:
             raise
         except KvraftError as error:
@@ -88,8 +90,8 @@ class Scheduler(beat.Scheduler):
             The number of seconds until the next call.
         """
         try:
-            self._declare()
-            with ExitStack() as connections:
+            with recording(calls=False), ExitStack() as connections:
+                self._declare()
                 pause_s = self._send_due(connections)
         except KvraftError as error:
             self._records.report(error)
@@ -196,7 +198,8 @@ class Scheduler(beat.Scheduler):
         if claim is not None:
             self.reserve(entry).last_run_at = claim.at
             self._send_error = None
-            self.apply_entry(entry, producer=producer)
+            with recording(calls=True):  # signal handlers and eager tasks are application code
+                self.apply_entry(entry, producer=producer)
             end(claim.run, self._send_error)
 
 

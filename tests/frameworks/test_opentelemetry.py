@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from apscheduler.events import EVENT_JOB_ERROR
 from apscheduler.schedulers.background import BackgroundScheduler
+from celery import Celery
 from doc_examples import blocks
 from opentelemetry import metrics, trace
 from opentelemetry.sdk.metrics import MeterProvider
@@ -22,6 +23,7 @@ from waiting import until
 
 from kvraft_client import AsyncClient, Client, ConditionFailed, LockTimeout, OutcomeUnknown
 from kvraft_client.apscheduler import OnceExecutor
+from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import idempotent
 from kvraft_client.settings import Settings
 
@@ -236,6 +238,25 @@ def test_a_scheduled_job_has_a_span_and_the_scheduler_has_none(recorder, kv):
     assert recorder.outcomes("idempotent.run") == [("FAILED", "AttributeError")]
     assert recorder.children(*recorder.spans("idempotent.run")) == ["get"]
     assert len(recorder.spans()) == 2
+
+
+def test_celery_beat_has_no_spans_but_the_code_that_it_calls_has(recorder, kv):
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.update(task_always_eager=True, result_expires=None)
+    app.conf.beat_schedule = {"poll": {"task": "poll", "schedule": 0.01}}
+    ran = []
+
+    @app.task(name="poll", shared=False)
+    def poll():
+        ran.append(kv.get("a"))
+
+    app.finalize()
+    beat = Scheduler(app)
+    until(lambda: beat.tick() is not None and ran)
+    beat.close()
+    kv.put("a", "b")
+
+    assert [each.name for each in recorder.spans()] == ["get", "put"]
 
 
 def test_the_standard_variable_turns_the_instrumentation_off(recorder, kv, monkeypatch):
