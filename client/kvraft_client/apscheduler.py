@@ -28,7 +28,7 @@ from apscheduler.schedulers.base import STATE_RUNNING
 from apscheduler.util import iscoroutinefunction_partial
 
 from kvraft_client._scheduling.background import WAIT_S, in_background
-from kvraft_client._scheduling.batch import Batch
+from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import name_of
 from kvraft_client._scheduling.timeline import NEVER
@@ -50,6 +50,7 @@ _CHANGES = {
     events.EVENT_JOB_REMOVED: Change.REMOVED,
     events.EVENT_JOB_SUBMITTED: Change.SEEN,  # sent after `next_run_time` has advanced
 }
+_MASS_REMOVALS = events.EVENT_ALL_JOBS_REMOVED | events.EVENT_JOBSTORE_REMOVED
 _SCHEDULER_EVENTS = (
     events.EVENT_SCHEDULER_STARTED
     | events.EVENT_SCHEDULER_PAUSED
@@ -91,6 +92,8 @@ class OnceExecutor(BaseExecutor):
 
     - If a due job has to wait for kvraft or a free thread, the first four minutes do not count
       toward `misfire_grace_time`.
+    - After `remove_job` or `pause_job` has returned, this process starts no run of the job, even if
+      one was already due. Only missed runs that have begun to run in a row continue after a pause.
     - Postponing a job's next run in one process postpones it in all processes.
     - Once a job has run, only a change of its trigger can make its next run earlier. Otherwise,
       every process that rescheduled the job would cause an extra run.
@@ -126,6 +129,8 @@ class OnceExecutor(BaseExecutor):
         self._pool = ThreadPoolExecutor(self._max_workers)
         self._dispatcher = Dispatcher(self._schedule, self, self._logger)
         self._wakeup, self._is_closed = Event(), False
+        self._permits: dict[tuple[str, str], Permit] = {}
+        scheduler.add_listener(self._on_mass_removal, _MASS_REMOVALS)
         scheduler.add_listener(self._on_job_event, sum(_CHANGES))
         scheduler.add_listener(self._on_scheduler_event, _SCHEDULER_EVENTS)
         self._on_scheduler_event(None)
@@ -143,6 +148,7 @@ class OnceExecutor(BaseExecutor):
         """
         if self._scheduler is None:  # the executor was removed before the scheduler started
             return
+        self._scheduler.remove_listener(self._on_mass_removal)
         self._scheduler.remove_listener(self._on_job_event)
         self._scheduler.remove_listener(self._on_scheduler_event)
         dispatcher = self._dispatcher
@@ -181,8 +187,11 @@ class OnceExecutor(BaseExecutor):
         now, last = datetime.now(UTC), run_times[-1]
         is_final = job.trigger.get_next_fire_time(last, now.astimezone(last.tzinfo)) is None
         key = _key_of(job)
+        permit, submitted = self._permit(key), last.astimezone(UTC)
+        if is_final:  # APScheduler now removes the job itself, which must not stop the last run
+            self._permits.pop(key, None)
         self._send(
-            Notice(Change.SUBMITTED, now, key, job, run_times[0], last.astimezone(UTC), is_final)
+            Notice(Change.SUBMITTED, now, key, job, run_times[0], submitted, is_final, permit)
         )
 
     def _check(self, job: Any) -> None:
@@ -202,6 +211,11 @@ class OnceExecutor(BaseExecutor):
             is_gone = change is Change.REMOVED
             self._notify(change, key, None if is_gone else self._scheduler.get_job(key[1], key[0]))
 
+    def _on_mass_removal(self, event: Any) -> None:
+        for key in self._permits.copy():
+            if event.alias in (None, key[0]):
+                self._notify(Change.POLLED, key, None)
+
     def _on_scheduler_event(self, _event: Any) -> None:
         if self._scheduler.running:
             for job in self._scheduler.get_jobs():
@@ -211,6 +225,8 @@ class OnceExecutor(BaseExecutor):
 
     def _notify(self, change: Change, key: tuple[str, str], job: Any) -> None:
         now = datetime.now(UTC)
+        if job is None and (permit := self._permits.pop(key, None)):
+            permit.is_revoked = permit.is_removed = True
         if job is None or not self._can_run(job):
             self._send(Notice(change, now, key))
         else:
@@ -219,7 +235,16 @@ class OnceExecutor(BaseExecutor):
             # if it was just added or run and its trigger will never fire again.
             is_new = change in (Change.ADDED, Change.SEEN)
             has_ended = is_new and not (at or job.trigger.get_next_fire_time(None, now))
-            self._send(Notice(change, now, key, job, at, is_final=has_ended))
+            permit = self._permit(key)
+            permit.is_revoked |= change is Change.MODIFIED and at is None
+            self._send(Notice(change, now, key, job, at, is_final=has_ended, permit=permit))
+
+    def _permit(self, key: tuple[str, str]) -> Permit:
+        """Return a job's permit. A resumed job gets a new one."""
+        permit = self._permits.setdefault(key, Permit())
+        if permit.is_revoked:
+            permit = self._permits[key] = Permit()
+        return permit
 
     def _can_run(self, job: Any) -> bool:
         try:
@@ -390,7 +415,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
 
     async def _run_coroutine(self, batch: Batch) -> list[Any]:
         if batch.claim is not None and self._is_closed:
-            in_background(partial(self._schedule.withdraw, batch.claim))
+            in_background(batch.withdraw)
             return []
         self._tasks.add(asyncio.current_task())
         return await batch.run_coroutine()

@@ -47,6 +47,19 @@ class _OnTime:
         return self._text
 
 
+@dataclass(eq=False, slots=True)
+class Permit:
+    """Lets this process start a job, until the application pauses or removes the job.
+
+    The application's thread changes a permit before `pause_job` or `remove_job` returns. The
+    dispatcher learns of the change only later, when it may already have reserved a run.
+    """
+
+    is_revoked: bool = False
+    is_removed: bool = False
+    """Whether the job was removed, which also stops a batch that has begun."""
+
+
 @dataclass(eq=False)
 class Batch:
     """The due runs of one job, which this process executes one after another.
@@ -65,6 +78,7 @@ class Batch:
     jobstore: str
     schedule: Schedule
     logger: logging.Logger
+    permit: Permit
     claim: Claim | None = None
     """This process's exclusive right to run the job for the batch's fire times."""
     times: list[datetime] = field(default_factory=list)
@@ -100,6 +114,8 @@ class Batch:
         """Run the job on this thread, and return the events for the scheduler's listeners."""
         for at in self._in_time():
             run = self._begin(at)
+            if self._is_dropped(at, run):
+                continue
             with _inside(run, self.job.name) as observation:
                 events = run_job(_OnTime(self.job), self.jobstore, [at], self.logger.name)
                 observation.failed(_error_in(events))
@@ -116,6 +132,8 @@ class Batch:
             if run is None:
                 with suppress(asyncio.CancelledError):
                     run = await asyncio.wrap_future(in_background(partial(self._begin, at)))
+            if self._is_dropped(at, run):
+                continue
             with _inside(run, self.job.name) as observation:
                 job = _OnTime(self.job)
                 events = await run_coroutine_job(job, self.jobstore, [at], self.logger.name)
@@ -126,15 +144,33 @@ class Batch:
 
     def _in_time(self) -> Iterator[datetime]:
         """Yield the batch's fire times. Skip a fire time if earlier runs have delayed it beyond the
-        job's misfire grace time.
+        job's misfire grace time, or if the job was removed.
         """
+        if self.permit.is_revoked:
+            in_background(self.withdraw)
+            return
         for at in self.times:
-            if at is self.times[0] or not is_missed(self.job, at, datetime.now(UTC) - self.waited):
+            is_late = is_missed(self.job, at, datetime.now(UTC) - self.waited)
+            if not self.permit.is_removed and (at is self.times[0] or not is_late):
                 yield at
             else:
                 self.miss(at)
                 if at is self.times[-1]:
                     self._end(self._begin(at), [])
+
+    def _is_dropped(self, at: datetime, run: Run | None) -> bool:
+        """Report a run as missed if the job was removed while the run's start was recorded."""
+        is_removed = self.permit.is_removed
+        if is_removed:
+            self.miss(at)
+            self._end(run, [])
+        return is_removed
+
+    def withdraw(self) -> None:
+        """Leave the runs to other processes, instead of starting the batch."""
+        self.is_over = True
+        if self.claim is not None:
+            self.schedule.withdraw(self.claim)
 
     def _begin(self, at: datetime) -> Run | None:
         """Record in the store that a run has started, and return the run. During an outage of the
@@ -176,10 +212,9 @@ def _inside(run: Run | None, name: str) -> Iterator[telemetry.Observation]:
     block.
     """
     # The job's thread or task may have inherited the dispatcher's mark as a background thread.
-    before, mark = running.set(run), telemetry.current.set(None)
+    before = running.set(run)
     try:
-        with telemetry.of_run(name) as observation:
+        with telemetry.recording(calls=True), telemetry.of_run(name) as observation:
             yield observation
     finally:
-        telemetry.current.reset(mark)
         running.reset(before)

@@ -206,7 +206,8 @@ class Dispatcher:
         noticed = max(self._busy_since or now, timeline.since, now - PATIENCE)
         running = self._running(timeline, record)
         is_full = len(running) >= job.max_instances
-        batch = Batch(job, timeline.key[0], self._schedule, self._logger, waited=now - noticed)
+        batch = Batch(job, timeline.key[0], self._schedule, self._logger, timeline.permit)
+        batch.waited = now - noticed
         batch.times = [] if is_full else [at for at in times if not is_missed(job, at, noticed)]
         if not self._advance(timeline, record, batch, following=following, running=running):
             return
@@ -215,8 +216,8 @@ class Dispatcher:
         else:
             for at in times[: len(times) - len(batch.times)]:
                 batch.miss(at)
-        if not self._host.launch(batch) and batch.claim is not None:
-            self._schedule.withdraw(batch.claim)
+        if timeline.permit.is_revoked or not self._host.launch(batch):
+            batch.withdraw()
 
     def _advance(
         self,

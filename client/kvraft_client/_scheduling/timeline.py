@@ -19,7 +19,7 @@ from typing import Any
 
 from apscheduler.triggers.cron import CronTrigger
 
-from kvraft_client._scheduling.batch import Batch
+from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.identity import describe, has_id, name_of, recurs
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.schedules import CLOCKS_S, Record, State
@@ -37,6 +37,7 @@ class Timeline:
     key: tuple[str, str]
     """The alias of the APScheduler job store, and the job's ID."""
     job: Any
+    permit: Permit
     since: datetime
     """The time at which this process first saw the job."""
     local_next: datetime | None
@@ -96,7 +97,7 @@ class Timeline:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the job was changed, paused or removed before any of its fire times was due."""
+        """Whether the job was paused or removed, or changed before any fire time was due."""
         return self.until == LONG_AGO
 
     @property

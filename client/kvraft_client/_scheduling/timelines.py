@@ -2,11 +2,12 @@
 
 import logging
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Any
 
+from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.identity import (
     can_share_record,
     describe,
@@ -55,6 +56,7 @@ class Notice:
     """Whether the job's trigger has no more fire times in this process. A run may still be due
     according to the store.
     """
+    permit: Permit = field(default_factory=Permit)
 
 
 class Timelines:
@@ -86,6 +88,9 @@ class Timelines:
             was_due = timeline.read_at and not is_paused and notice.change is not Change.POLLED
             timeline.until = notice.at if was_due else timeline.submitted
             self._paused[notice.key], timeline = timeline, None
+        for each in self._by_key.get(notice.key, ()):
+            if each.permit.is_revoked and each is not timeline:
+                each.until = LONG_AGO
         if notice.job is None:
             self._forget(notice)
             return
@@ -130,7 +135,8 @@ class Timelines:
         is_requested = is_replacement or notice.change is Change.MODIFIED
         if first is not None and not is_requested:
             is_requested = is_chosen(notice.job.trigger, first, notice.at)
-        timeline = Timeline(notice.key, notice.job, notice.at, first, at if is_requested else None)
+        requested = at if is_requested else None
+        timeline = Timeline(notice.key, notice.job, notice.permit, notice.at, first, requested)
         others = self._namesakes(timeline)
         if not all(can_share_record(timeline.trigger, each.trigger) for each in others):
             _log_collision(timeline)
@@ -158,7 +164,7 @@ def _remove(index: dict[Any, list[Timeline]], key: object, timeline: Timeline) -
 def _continues(timeline: Timeline, notice: Notice) -> bool:
     """Return whether an event leaves a job's name and fire times unchanged."""
     job = notice.job
-    if job is None or notice.change is Change.ADDED:
+    if job is None or notice.change is Change.ADDED or notice.permit is not timeline.permit:
         return False
     if notice.next_run_time is None and timeline.local_next is not None:
         return False  # the job is paused

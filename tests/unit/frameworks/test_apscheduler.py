@@ -29,6 +29,7 @@ from waiting import until
 
 from kvraft_client import Client, InvalidRequest
 from kvraft_client import operations as op
+from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import describe
 from kvraft_client._scheduling.timeline import Timeline
@@ -500,7 +501,7 @@ def test_fire_times_advance_through_the_repeated_hour(monkeypatch, jitter, is_li
     job = BackgroundScheduler().add_job(
         int, "cron", hour=2, minute=30, jitter=jitter, timezone=zone
     )
-    timeline = Timeline(("", ""), job, first, first, None)
+    timeline = Timeline(("", ""), job, Permit(), first, first, None)
     for _ in range(20):
         times, end = [timeline.next], timeline.next + timedelta(days=2)
         while times[-1] < end:
