@@ -80,6 +80,11 @@ class RunDirectory:
         return self.path / "plan.json"
 
     @property
+    def repeat(self) -> Path:
+        """The script that repeats a run on an external cluster."""
+        return self.path / "repeat.sh"
+
+    @property
     def verdict(self) -> Path:
         return self.path / "verdict.json"
 

@@ -6,7 +6,6 @@ if the remaining files show a violation, and UNKNOWN otherwise.
 
 import json
 import re
-import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,8 +24,9 @@ from kvraft_chaos.report.plots import write_plots
 from kvraft_chaos.report.timeline import write_timeline
 from kvraft_chaos.run.directory import Injection, Mark, RunDirectory, RunError, load_marks
 from kvraft_chaos.run.processors import STARVED_PERCENT
-from kvraft_chaos.run.request import DEFAULT_NODES, known
-from kvraft_chaos.run.served import longest_silence, served
+from kvraft_chaos.run.repeat import public_command, repeat_command
+from kvraft_chaos.run.request import known
+from kvraft_chaos.run.served import longest_outage_ms, longest_silence, served
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
 
@@ -240,7 +240,9 @@ class Judgement:
 
     plan: Plan
     command: str
-    """The command that runs the same plan again."""
+    """The command that repeats the run. Only the terminal shows it."""
+    public_command: str
+    """An equivalent command without secrets, for the files that people share."""
     operations: int
     unknown: int
     recovery: Recovery
@@ -248,6 +250,8 @@ class Judgement:
     """The longest period in which no operation succeeded although a quorum was available, or None
     if it was not measured.
     """
+    outage_ms: int | None
+    """The longest period in which no operation succeeded, with or without a quorum."""
     findings: Sequence[Finding]
 
     @property
@@ -271,8 +275,9 @@ class Judgement:
             "findings": [each.as_json() for each in self.findings],
             "recovery": dict(self.recovery),
             "silent_ms": self.silent_ms,
+            "outage_ms": self.outage_ms,
             "kvraft": version("kvraft"),
-            "command": self.command,
+            "command": self.public_command,
         }
 
 
@@ -286,13 +291,16 @@ def judge(directory: RunDirectory) -> Judgement:
     unknown = sum(each.completed is None and each.f != STATE_HASH for each in operations(events))
     measured = recovery(events, marks)
     silence = longest_silence(plan, events, marks)
+    command = repeat_command(plan, directory, operated_at(marks))
     judgement = Judgement(
         plan,
-        _command(plan, directory, operated_at(marks)),
+        command,
+        public_command(directory, command),
         asked,
         unknown,
         measured,
         None if silence is None else silence.ms,
+        longest_outage_ms(events, marks),
         [
             *_by_workload(plan.workload, events),
             leaders(logs, marks),
@@ -306,15 +314,6 @@ def judge(directory: RunDirectory) -> Judgement:
     )
     directory.verdict.write_text(json.dumps(judgement.as_json(), indent=2) + "\n")
     return judgement
-
-
-def _command(plan: Plan, directory: RunDirectory, endpoints: str | None) -> str:
-    words = ["kvraft", "chaos", "run", "--plan", str(directory.plan)]
-    if endpoints is not None:  # omit the operator's `--on` commands, which may contain secrets
-        words += ["--endpoints", endpoints]
-    elif len(plan.nodes) != DEFAULT_NODES:
-        words += ["--nodes", str(len(plan.nodes))]
-    return shlex.join(words)
 
 
 def _by_workload(name: str, events: Sequence[Event]) -> list[Finding]:

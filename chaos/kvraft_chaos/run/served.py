@@ -106,6 +106,21 @@ def longest_silence(plan: Plan, events: Iterable[Event], marks: Sequence[Mark]) 
     return Silence(begun, ended, around, sum(busy))
 
 
+def longest_outage_ms(events: Sequence[Event], marks: Iterable[Mark]) -> int | None:
+    """Return the longest period in which no client had an operation succeed.
+
+    Unlike `longest_silence`, this includes the periods without a quorum and the recovery after the
+    last fault. Returns None if the workload never started.
+    """
+    phases = {mark.name: mark.time_ns for mark in marks if mark.type == "phase"}
+    if "faults" not in phases or not events:
+        return None
+    begun = phases["faults"]
+    ended = phases.get("finals", max(begun, events[-1].time_ns))
+    times = [each.time_ns for each in _successes(events) if begun <= each.time_ns <= ended]
+    return max(b - a for a, b in pairwise((begun, *times, ended))) // MS
+
+
 def _is_measured(marks: Iterable[Mark]) -> bool:
     return any(mark.type == "back" for mark in marks)
 

@@ -17,6 +17,7 @@ from kvraft_chaos.observer import ClusterError, ObservedCluster
 from kvraft_chaos.operated import Commands, ExternalCluster, operated
 from kvraft_chaos.proxies import Proxies, ToxiproxyError, found_server
 from kvraft_chaos.run.directory import Mark, Marks, RunDirectory, RunError
+from kvraft_chaos.run.repeat import save_options
 from kvraft_chaos.run.runner import Runner, loops, pauses_clients
 from kvraft_chaos.run.view import Scoreboard
 from kvraft_chaos.workloads.scope import Scope
@@ -80,10 +81,20 @@ def opened(
 
 
 def run_on(
-    cluster: ExternalCluster, plan: Plan, path: Path, stop: threading.Event, view: View
+    cluster: ExternalCluster,
+    plan: Plan,
+    path: Path,
+    stop: threading.Event,
+    view: View,
+    *,
+    options: Sequence[str],
 ) -> RunDirectory:
-    """Run a plan on an external cluster. Raise RunError if the run cannot be executed."""
+    """Run a plan on an external cluster. Raise RunError if the run cannot be executed.
+
+    `options` are the command-line options that a repetition needs in addition to the plan.
+    """
     directory = make_directory(path)
+    save_options(directory, options)
     with told_as_run_error(), cluster.scope() as scope:
         _play(plan, directory, stop, view, nullcontext(cluster), scope=scope)
     return directory

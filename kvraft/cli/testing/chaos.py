@@ -259,8 +259,22 @@ def _run(
             with session.opened(_parsed(endpoints), commands, access) as cluster:
                 there = replace(asked, names=cluster.names, possible=cluster.possible())
                 plan = there.plan_asked()
-                directory = session.run_on(cluster, plan, path(plan), stop, view(plan))
+                options = ["--endpoints", endpoints, *_connection_options(settings)]
+                options += [word for each in on for word in ("--on", each)]
+                directory = session.run_on(
+                    cluster, plan, path(plan), stop, view(plan), options=options
+                )
     return directory
+
+
+def _connection_options(settings: Settings) -> Iterator[str]:
+    """Yield the options that were given for the cluster's name, TLS and the credential."""
+    for name in ("cluster", "ca", "cert", "key", "token-file", "user", "password-file"):
+        value = getattr(settings, name.replace("-", "_"))
+        if value is not None:
+            yield from (f"--{name}", value)
+    if settings.allow_cleartext:
+        yield "--allow-cleartext"
 
 
 def _print_catalogue(catalogue: dict[str, list[dict[str, str | None]]], *, as_json: bool) -> None:

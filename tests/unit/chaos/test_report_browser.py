@@ -72,11 +72,13 @@ def test_a_valid_run(page, tmp_path):
 def test_the_header_has_the_counts_of_the_verdict(page, tmp_path):
     directory = Sample(tmp_path, operations=300).write()
     verdict = json.loads(directory.verdict.read_text())
-    directory.verdict.write_text(json.dumps({**verdict, "operations": 297, "unknown": 2}))
+    verdict |= {"operations": 297, "unknown": 2, "outage_ms": 870}
+    directory.verdict.write_text(json.dumps(verdict))
     page.open(write_timeline(directory))
     facts = page.tell("document.getElementById('facts').innerText")
     assert "297 operations" in facts
     assert "2 unknown (0.7 %)" in facts
+    assert facts.endswith("longest outage for clients 870 ms")
 
 
 def test_the_contradiction_is_shown_with_the_order_before_it(page, tmp_path):

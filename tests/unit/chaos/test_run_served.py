@@ -7,7 +7,7 @@ from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Event
 from kvraft_chaos.nemesis.plan import Plan, Step
 from kvraft_chaos.run.directory import Mark
-from kvraft_chaos.run.served import SILENT_MS, longest_silence, served
+from kvraft_chaos.run.served import SILENT_MS, longest_outage_ms, longest_silence, served
 
 MS = 1_000_000
 END_MS = 20_000
@@ -56,6 +56,20 @@ def test_a_store_that_is_silent_during_a_harmless_fault_is_invalid():
         f"({SILENT_MS} allowed)"
     )
     assert [given[1][index].time_ns // MS for index in finding.contradiction] == [6_000, 11_200]
+
+
+def test_the_outage_includes_the_time_without_a_quorum():
+    two = kill(4_000, 8_000, "n1"), kill(4_000, 8_000, "n2")
+    _, events, marks = run(*two, answers=except_for(4_000, 12_500))
+
+    assert longest_outage_ms(events, marks) == 8_500
+    assert longest_outage_ms(events, []) is None
+
+
+def test_an_outage_that_does_not_end_lasts_until_the_final_reads():
+    _, events, marks = run(answers=ALWAYS, more=[Mark((END_MS + 700) * MS, "phase", "finals")])
+
+    assert longest_outage_ms(events, marks) == 700
 
 
 def test_a_failover_is_valid():

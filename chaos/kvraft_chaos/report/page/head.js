@@ -20,9 +20,7 @@ function figures() {
   if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
   if (run.faults.length) list.push(counted(run.faults.length, "fault", "faults"));
   if (run.leaders.length) list.push(counted(run.leaders.length - 1, "change of leader", "changes of leader"));
-  const back = run.run.recovery;
-  if (back && back.leader_ms != null) list.push(`leader back after ${duration(back.leader_ms * 1_000)}`);
-  if (back && back.operations_ms != null) list.push(`operations succeed after ${duration(back.operations_ms * 1_000)}`);
+  if (run.run.outage_ms != null) list.push(`longest outage for clients ${duration(run.run.outage_ms * 1_000)}`);
   return list;
 }
 
