@@ -85,6 +85,8 @@ class ClusterActivity:
             if name in names and now - each.at <= CURRENT_S
         }
         known = [each.activity for each in self._received.values()]
+        if not known:  # this node has just started
+            return
         commits = sum(each.commits for each in known)
         self.history.append(
             Sample(

@@ -183,6 +183,7 @@ def activity(rig):
     know(rig, 6, "n2")
     know(rig, 5, "n3")
     rig.replica.tell_peers(0)
+    assert not made.history  # a rate needs two readings
     return made
 
 
