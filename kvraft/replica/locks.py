@@ -218,8 +218,8 @@ class PendingReleases:
 
     def step(self, now: float) -> None:
         """Release the lock requests whose grace period has passed."""
-        for key in list(takewhile(lambda key: now >= self.by_key[key].give_up_at, self.by_key)):
-            self._drop(key)
+        for old in list(takewhile(lambda key: now >= self.by_key[key].give_up_at, self.by_key)):
+            self._drop(old)
         probes = self._probes
         probes.step(now)
         if probes.applied < probes.failed_after + self._grace_probes:

@@ -440,8 +440,9 @@ async def test_the_node_releases_the_request_of_a_waiter_that_has_gone():
         request = {"key": b"w" * 16, "names": [b"app/l"], "ttl_ms": 60_000}
         reply = await closed.call("in-process", LOCK + "Acquire", request, "locker")
         assert reply.response.HasField("queued")
-        closed.node.environment.advance(closed.node.machine.limits.attach_ms / 2_000)
-        closed.node.environment.iterate()
+        for _ in range(50):  # half the time after which the request would expire
+            closed.node.environment.advance(closed.node.machine.limits.attach_ms / 100_000)
+            closed.node.environment.iterate()
         assert closed.node.machine.acquisition(b"w" * 16).ending.name == "RELEASED"
 
 
