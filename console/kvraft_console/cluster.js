@@ -56,12 +56,7 @@ function draw({ status, members, slow, activity }) {
           said.map((each) => h("li", null, each)),
         ),
       ),
-    h(
-      "section",
-      { key: "activity" },
-      h("h2", null, `Activity of ${status.header.node}`),
-      graphs(leader === status.header.node),
-    ),
+    h("section", { key: "activity" }, h("h2", null, "Activity of the cluster"), graphs()),
     h("section", { key: "store" }, h("h2", null, "Store"), h("dl.tiles", null, tiles(status))),
     slow.length > 0 && slowRequests(slow),
   ];

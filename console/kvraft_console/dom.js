@@ -140,6 +140,13 @@ export function table(titles, rows) {
   );
 }
 
+/** Close a dialog when the URL changes, because the dialog belongs to the previous page. */
+export function closeOnNavigation(dialog, mayClose = () => true) {
+  const close = () => mayClose() && dialog.close("");
+  addEventListener("hashchange", close);
+  dialog.addEventListener("close", () => removeEventListener("hashchange", close));
+}
+
 /**
  * Show a dialog with the given buttons (`{ value: text }`). Returns the chosen value, or "" if the user cancels.
  * The Enter key never triggers a `delete` button.
@@ -164,6 +171,7 @@ export function choose(title, content, buttons) {
       ),
     ),
   );
+  closeOnNavigation(dialog);
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {

@@ -1,41 +1,43 @@
-// Small live graphs of the serving node's requests, errors and commit latency.
+// Small live graphs of the whole cluster's requests, errors and commit latency.
 
 import { h } from "./dom.js";
 import { count } from "./text.js";
 
 const SPAN_S = 180;
-/** A longer pause between two samples, as when the view was closed, interrupts the line. */
-const GAP_S = 10;
+/** Nodes take a sample every second. A longer pause than this, as during a restart, interrupts the line. */
+const GAP_S = 5;
 const [WIDTH, HEIGHT] = [300, 48];
-/** The recent responses of `/v1/activity`, whose counters only grow while the node runs. */
+/** The cluster's recent samples, dated by this page's clock, because a proxy may send each request to another node. */
 let samples = [];
 
-export function record(sample) {
-  samples = [...samples.filter(({ at }) => at < sample.at && at >= sample.at - SPAN_S), sample];
+/** Take the samples of a `/v1/activity` response. A node that has restarted has few, so keep the older ones. */
+export function record({ at: nodeNow, cluster = [] }) {
+  const now = Date.now() / 1000;
+  const fresh = cluster.map((each) => ({ ...each, at: now - (nodeNow - each.at) }));
+  const older = samples.filter(({ at }) => at < (fresh[0]?.at ?? now));
+  samples = [...older, ...fresh].filter(({ at }) => at >= now - SPAN_S);
 }
 
-const rate = (name) => (before, now) => (now[name] - before[name]) / (now.at - before.at);
-const meanMs = (name) => (before, now) =>
-  (1000 * (now[name].seconds - before[name].seconds)) / (now[name].count - before[name].count);
 const rounded = (value) => (value > 0 && value < 10 ? value.toFixed(1) : count(Math.round(value)));
 
-/** Render the graphs. Only the leader measures commits, so other nodes show their share of a commit: the fsync. */
-export const graphs = (isLeader) =>
-  h(
-    "dl.tiles.graphs",
-    null,
-    graph("Requests", "per second", rate("requests")),
-    graph("Errors", "per second", rate("errors"), "bad"),
-    isLeader
-      ? graph("Commit latency", "ms", meanMs("commits"))
-      : graph("Fsync latency (the leader shows commit latency)", "ms", meanMs("fsyncs")),
-  );
+/** Render the graphs, and name the members that the latest sample lacks. */
+export function graphs() {
+  const missing = samples.at(-1)?.missing ?? [];
+  return [
+    h(
+      "dl.tiles.graphs",
+      { key: "graphs" },
+      graph("Requests", "per second", "requests_per_s"),
+      graph("Errors", "per second", "errors_per_s", "bad"),
+      graph("Commit latency", "ms", "commit_ms"),
+    ),
+    missing.length > 0 &&
+      h("p.note", { key: "missing" }, `Not included at present, for lack of a report: ${missing.join(", ")}.`),
+  ];
+}
 
-function graph(label, unit, measure, tone = "plain") {
-  const points = samples.slice(1).map((now, index) => {
-    const value = now.at - samples[index].at <= GAP_S ? measure(samples[index], now) : NaN;
-    return { at: now.at, value: value >= 0 ? value : null }; // a restart resets the counters
-  });
+function graph(label, unit, field, tone = "plain") {
+  const points = samples.map((each) => ({ at: each.at, value: each[field] }));
   const values = points.map(({ value }) => value).filter((value) => value !== null);
   const peak = Math.max(0, ...values);
   const summary = values.length ? `peak ${rounded(peak)}` : "no samples yet";
@@ -62,10 +64,12 @@ function graph(label, unit, measure, tone = "plain") {
 }
 
 function pathOf(points, peak) {
-  const span = Math.max(GAP_S, samples.at(-1).at - (points[0]?.at ?? 0));
+  const end = points.at(-1)?.at;
+  const span = Math.max(GAP_S, end - points[0]?.at);
   const place = ({ at, value }) =>
-    `${(WIDTH * (1 - (samples.at(-1).at - at) / span)).toFixed(1)} ${(HEIGHT * (1 - value / peak)).toFixed(1)}`;
+    `${(WIDTH * (1 - (end - at) / span)).toFixed(1)} ${(HEIGHT * (1 - value / peak)).toFixed(1)}`;
+  const isJoined = (before, { at }) => before && before.value !== null && at - before.at <= GAP_S;
   const step = (point, index) =>
-    point.value === null ? "" : (points[index - 1]?.value ?? null) === null ? `M${place(point)}h0` : `L${place(point)}`;
+    point.value === null ? "" : isJoined(points[index - 1], point) ? `L${place(point)}` : `M${place(point)}h0`;
   return points.map(step).join("");
 }

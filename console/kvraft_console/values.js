@@ -1,7 +1,7 @@
 // Renders a value as JSON, text or bytes.
 
 import { directionOf, h, name } from "./dom.js";
-import { indented } from "./json.js";
+import { indented, looksLikeJson } from "./json.js";
 import { bytesOf, hex, size, textOf } from "./text.js";
 
 /** Renders values. `redraw` is called when the user selects another format. */
@@ -56,6 +56,10 @@ const CONTROL = /[\0-\x08\x0b-\x1f\x7f]/;
 /** Number of characters shown initially, because a browser lays out a megabyte of text slowly. */
 const SHOWN = 64 * 1024;
 const PREVIEW = 120;
+/** Number of bytes from which a preview is made, because indentation can take most of them. */
+const PREVIEWED = 8 * PREVIEW;
+/** Number of characters of a preview that a phone shows. */
+const NARROW = 32;
 /** Bytes per line of a hex dump. Narrow screens show half as many, without offsets. */
 const WIDE = 16;
 
@@ -104,16 +108,30 @@ function suitable(bytes) {
   return { ...(json !== null && { JSON: () => json }), Text: () => text, ...raw };
 }
 
-/** Return a one-line preview of a value. */
+const unindented = (text) => text.trim().replace(/\s+/g, (space) => (space.includes("\n") ? " " : space));
+
+function shortened(text, isCut = false) {
+  const characters = Array.from(text.slice(0, PREVIEWED));
+  return [name(bytesOf(characters.slice(0, PREVIEW).join(""))), (isCut || characters.length > PREVIEW) && "…"];
+}
+
+/** Return a one-line preview of a value. JSON loses its line breaks and indentation. */
 export function preview(bytes) {
-  const start = bytes.subarray(0, PREVIEW);
-  const text = textOf(
-    bytes.length > PREVIEW
-      ? start.subarray(0, start.findLastIndex((byte) => byte < 0x80) + 1)
-      : start,
-  );
   if (!bytes.length) return "empty";
-  return text ? [name(bytesOf(text)), bytes.length > PREVIEW && "…"] : size(bytes.length);
+  const isCut = bytes.length > PREVIEWED;
+  const start = bytes.subarray(0, PREVIEWED);
+  const text = textOf(isCut ? start.subarray(0, start.findLastIndex((byte) => byte < 0x80) + 1) : start);
+  return text ? shortened(looksLikeJson(text) ? unindented(text) : text, isCut) : size(bytes.length);
+}
+
+/** Return a preview that begins at the first changed line, so that the versions of a long value look different. */
+export function previewOfChange(previous, bytes) {
+  const [before, after] = [previous, bytes].map((each) => (each && each.length <= SHOWN ? textOf(each) : null));
+  if (!before || !after || unindented(after).length <= NARROW) return preview(bytes);
+  const [old, lines] = [before, after].map((text) => (indented(text) ?? text).trimEnd().split("\n"));
+  const bare = (line) => line?.replace(/,$/, "");
+  const first = lines.findIndex((line, index) => bare(line) !== bare(old[index]));
+  return first > 0 ? ["… ", ...shortened(unindented(lines.slice(first).join("\n")))] : preview(bytes);
 }
 
 /** Render a value in the given format. Long values are truncated unless `all` is true. */

@@ -6,7 +6,7 @@ import { h, name } from "./dom.js";
 import { ofKey } from "./ranges.js";
 import { count, decode, equal } from "./text.js";
 import { Timeline, timeOf } from "./timeline.js";
-import { preview } from "./values.js";
+import { previewOfChange } from "./values.js";
 import { more, perform } from "./view.js";
 
 const PAGE = 10;
@@ -69,6 +69,7 @@ export class Versions {
       this.#hooks.redraw();
       document.querySelector(".versions .opened")?.scrollIntoView({ block: "nearest" });
     };
+    const what = entry ? previewOfChange(change.previous?.value, entry.value) : h("b", null, "deleted");
     const canRestore = mayRestore && entry && !(current && equal(current.value, entry.value));
     return h(
       isOpen ? "li.opened" : "li",
@@ -78,7 +79,7 @@ export class Versions {
         { key: "summary", type: "button", "aria-expanded": String(isOpen), onclick: toggle },
         h("span.when", null, timeOf(change)),
         h("span.by", null, user),
-        h("span.what", null, entry ? preview(entry.value) : h("b", null, "deleted"), cause && ` (${cause})`),
+        h("span.what", null, what, cause && ` (${cause})`),
         h("span.soft.revision", null, revision === current?.revision ? "current" : count(revision)),
       ),
       isOpen && [

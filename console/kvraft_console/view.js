@@ -1,7 +1,7 @@
 // Helpers shared by all views: URLs, periodic refresh, the prefix filter, pagination and confirmation dialogs.
 
 import { Problem, connection, outcomeOf } from "./api.js";
-import { h, show } from "./dom.js";
+import { closeOnNavigation, h, show } from "./dom.js";
 import { isOwn } from "./ranges.js";
 import { bytesOf, clock, decode, encode, plain, textOf } from "./text.js";
 
@@ -198,7 +198,7 @@ export const inCluster = () =>
  * throw a Problem. Resolves when the dialog closes.
  */
 export async function perform(title, [verb, doing, done], prepare, act) {
-  const heading = h("h2", { id: "question" }, title);
+  let heading = h("h2", { id: "question" }, title);
   const form = h("form", { method: "dialog" });
   const dialog = h("dialog", { "aria-labelledby": "question" }, form);
   const closed = new Promise((resolve) => dialog.addEventListener("close", resolve));
@@ -210,9 +210,13 @@ export async function perform(title, [verb, doing, done], prepare, act) {
     form.querySelector("input, textarea, [autofocus]")?.focus();
   };
   const busy = (text) => draw(h("p.soft", { key: "busy", role: "status" }, text));
-  const end = (kind, ...text) => draw(h(kind, { key: "end", role: "alert" }, text), close("Close"));
+  const end = (kind, ...text) => {
+    heading = h("h2", { key: "result", id: "question" }, withoutQuestionMark(title));
+    draw(h(kind, { key: "end", role: "alert" }, text), close("Close"));
+  };
   let isActing = false;
   dialog.addEventListener("cancel", (event) => isActing && event.preventDefault());
+  closeOnNavigation(dialog, () => !isActing); // the user must see the outcome of an action that has begun
   document.body.append(dialog);
   dialog.showModal();
   try {
@@ -234,6 +238,11 @@ export async function perform(title, [verb, doing, done], prepare, act) {
     isActing = false;
   }
   await closed;
+}
+
+function withoutQuestionMark(title) {
+  const parts = [title].flat(Infinity);
+  return parts.map((part, index) => (index === parts.length - 1 && part.replace ? part.replace(/\?$/, "") : part));
 }
 
 const isConfirmed = (form, closed) =>
