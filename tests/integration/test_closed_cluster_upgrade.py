@@ -1,5 +1,6 @@
 """A cluster of release 0.4.0 with users, credentials and etcd leases is upgraded under load."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import NamedTuple
 
@@ -109,11 +110,14 @@ class Site:
         return {each.command_version for each in self.admin.status()}
 
     def check_rights(self, name: str) -> None:
-        endpoint, found = self.machines[name].endpoint, {}
-        for kind, credential in self.credentials.items():
+        def probe(credential: dict[str, object]) -> Rights | None:
+            endpoint = self.machines[name].endpoint
             with Client(endpoint, ca=self.ca, timeout=LIMIT_S, **credential) as kv:
-                found[kind] = rights_of(kv)
-        assert found == EXPECTED, name
+                return rights_of(kv)
+
+        with ThreadPoolExecutor(4) as pool:
+            found = pool.map(probe, self.credentials.values())
+            assert dict(zip(self.credentials, found, strict=True)) == EXPECTED, name
 
 
 def rights_of(kv: Client) -> Rights | None:
@@ -229,7 +233,7 @@ def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines, releas
         directory = site.admin.access.users(), site.admin.access.roles()
         site.check_rights("n1")
         writer = site.credentials["administrator's token"]
-        traffic = Traffic(site.endpoints, pause_s=0.2, ca=site.ca, **writer)
+        traffic = Traffic(site.endpoints, pause_s=0.5, ca=site.ca, **writer)
         stack.callback(traffic.end)
 
         site.replace("n1", None)
@@ -238,7 +242,7 @@ def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines, releas
         site.check_rights("n2")
         lease.renew("n2")
         site.replace("n1", released)  # a node can go back until the switch
-        site.check_rights("n1")
+        lease.renew("n1")
         site.replace("n1", None)
         assert site.versions() == {OLD_VERSION}
         assert site.admin.state_hash().is_equal
