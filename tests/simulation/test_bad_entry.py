@@ -8,16 +8,23 @@ import pytest
 
 from kvraft.consensus.interface import ApplyError
 from kvraft.core.access_commands import (
+    AddEtcdUser,
+    AddLogin,
     AddToken,
     AddUser,
     ChangeRole,
     ChangeUser,
+    CreateToken,
     DeleteRole,
     DeleteUser,
+    EndLogin,
     Grant,
+    GrantEtcdRole,
     Mode,
+    RevokeEtcdRole,
     RevokeToken,
     SetAccess,
+    SetLeaseQuota,
     SetQuota,
     SetRole,
     Verb,
@@ -118,6 +125,13 @@ BAD = (
     DeleteRole("bad"),
     SetAccess(Mode.OFF),
     SetQuota(KEY, 1),
+    AddEtcdUser("bad"),
+    GrantEtcdRole("bad", "bad"),
+    RevokeEtcdRole("bad", "bad"),
+    CreateToken("bad", bytes(32)),
+    SetLeaseQuota("bad", 1),
+    AddLogin(bytes(32)),
+    EndLogin(bytes(32)),
 )
 """A command of each kind."""
 LIMIT = 5.0
@@ -294,6 +308,6 @@ def test_a_leader_that_acknowledged_what_the_others_cannot_decode_has_it_in_its_
         leader = world["A"]
         leader.post(leader.ledger.snapshot)
         world.until(lambda: leader.engine().status().snapshot_index)
-        reader = leader.process.open_backup()
+        reader = leader.process.open_backup(is_incomplete=False)
         backup = reader.read(0, reader.total_bytes)
     assert require_restored(backup).get(KEY.decode()) == "6"
