@@ -64,7 +64,8 @@ class Shop:
             "C_FORCE_ROOT": "true",
         }
         self._spawn(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
-        self._old = environment_of(folder, "0.4")
+        (folder / "release").mkdir()  # not the working directory, from which Python also imports
+        self._old = environment_of(folder / "release", "0.4")
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self._address, fd = listener.getsockname(), listener.fileno()
             words = f"gunicorn --bind fd://{fd} --timeout 0 --workers 2 order_shop:application"
