@@ -5,6 +5,10 @@ digest, and a login derives the token again. A login therefore writes nothing.
 
 The logins from one address are checked one at a time, and a failure delays that address's next
 login. Nothing blocks a name, so a stranger cannot lock a user out.
+
+A password that has been correct on this node needs no hash. Other passwords wait for the hashing
+thread, which cannot keep up with a flood. It therefore starts with the newest login of an address
+that has not been guessing.
 """
 
 import asyncio
@@ -12,14 +16,12 @@ import hashlib
 import hmac
 import secrets
 from asyncio import sleep
-from bisect import insort
-from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from ipaddress import IPv6Address
-from operator import attrgetter
+from math import inf
 from time import monotonic
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
@@ -32,8 +34,10 @@ PASSWORD_BYTES: Final = 1_024
 TOKEN_PREFIX: Final = b"kvr_login_"
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
-QUEUED_HASHES: Final = 32
-"""Maximum number of passwords that wait for the hashing thread."""
+PENALTY_S: Final = 2.0
+"""For each unsuccessful login of its address, a login ranks as if it were this much older. The
+logins of other addresses in its network add at most one such penalty.
+"""
 QUEUED_LOGINS: Final = 1_000
 """Maximum number of logins that wait in the queue of one address."""
 TABLE_ROWS: Final = 4_096
@@ -66,6 +70,7 @@ def derive_token(password: bytes, salt: bytes) -> bytes:
     return TOKEN_PREFIX + key.hex().encode()
 
 
+@lru_cache(maxsize=TABLE_ROWS)
 def source_of(caller: str) -> str:
     """Return a caller's IP address, or its /64 network for IPv6, whose hosts choose addresses."""
     host = unquote(caller).removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0]
@@ -75,44 +80,73 @@ def source_of(caller: str) -> str:
     return host
 
 
+def _network_of(source: str) -> str:
+    """Return the /24 or /48 network of a result of `source_of`."""
+    return source.rpartition(".")[0] or source[:12]
+
+
+_Counts = dict[str | bytes, tuple[int, float]]
+
+
 class _Attempt(NamedTuple):
     source: str
     name: bytes
     """A hash of the user name, because a stranger chooses the name's length."""
     password: bytes
     stored: Password
+    arrived_at: float
     token: "asyncio.Future[bytes | None]"
 
 
 class _Job(NamedTuple):
-    failures: int
     password: bytes
     salt: bytes
+    rank: Callable[[], float]
     token: "asyncio.Future[bytes]"
 
 
 class _Hasher:
-    """Hashes one password at a time on a thread. Addresses with fewer failures are served first."""
+    """Hashes one password at a time on a thread, starting with the job of the lowest rank."""
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "passwords")
-        self._jobs: list[_Job] = []
+        self._jobs: dict[_Job, None] = {}
+        """The waiting jobs. Each belongs to an open call, so the limits on calls bound them."""
         self._task: asyncio.Task[None] | None = None
 
-    async def derive(self, password: bytes, salt: bytes, failures: int = 0) -> bytes:
-        job = _Job(failures, password, salt, asyncio.get_running_loop().create_future())
-        insort(self._jobs, job, key=attrgetter("failures"))
-        if len(self._jobs) > QUEUED_HASHES:
-            _fail(self._jobs.pop().token, _overloaded())
+    def derive(
+        self, password: bytes, salt: bytes, rank: Callable[[], float] = lambda: -inf
+    ) -> _Job:
+        job = _Job(password, salt, rank, asyncio.get_running_loop().create_future())
+        self._jobs[job] = None
+        job.token.add_done_callback(lambda _: self._jobs.pop(job, None))
         self._task = self._task or asyncio.create_task(self._run())
-        return await job.token
+        return job
+
+    def share(self, password: bytes, salt: bytes, token: bytes) -> None:
+        """Complete the waiting jobs for a password that has turned out to be correct."""
+        for job in self._jobs:
+            is_same = job.salt == salt and hmac.compare_digest(job.password, password)
+            if is_same and not job.token.done():
+                job.token.set_result(token)
+
+    def withdraw(self, job: _Job) -> None:
+        """Fail a job, unless its hash has begun."""
+        if job in self._jobs:
+            del self._jobs[job]
+            _fail(job.token, _overloaded())
 
     async def _run(self) -> None:
-        hash_on_thread = partial(asyncio.get_running_loop().run_in_executor, self._thread)
         while self._jobs:
-            _, password, salt, token = self._jobs.pop(0)
-            await _fulfil(token, partial(hash_on_thread, derive_token, password, salt))
+            job = min(self._jobs, key=lambda each: each.rank())
+            del self._jobs[job]
+            await _fulfil(job.token, partial(self._hash, job))
+            await asyncio.sleep(0)  # the job's owner may `share` the result
         self._task = None
+
+    async def _hash(self, job: _Job) -> bytes:
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._thread, derive_token, job.password, job.salt)
 
 
 class Passwords:
@@ -127,9 +161,11 @@ class Passwords:
         """The tokens of recent successful logins and of new passwords, by their fingerprints."""
         self._regulars: dict[tuple[str, bytes], None] = {}
         """The addresses and names of recent successful logins. Each pair has its own queue."""
-        self._failures: dict[str | bytes, tuple[int, float]] = {}
+        self._failures: _Counts = {}
         """The number of failures and the time of the last one, by address and by name."""
-        self._queues: dict[object, deque[_Attempt]] = {}
+        self._unproven: _Counts = {}
+        """Like `_failures`, by address and by network, for all logins that have not succeeded."""
+        self._queues: dict[object, dict[_Attempt, None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def hash(self, password: str) -> Password:
@@ -139,7 +175,7 @@ class Passwords:
         given, salt = password.encode(), self._new_salt()
         if not 0 < len(given) <= PASSWORD_BYTES:
             raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
-        token = await self._hasher.derive(given, salt)
+        token = await self._hasher.derive(given, salt).token
         _remember(self._tokens, self._fingerprint(given, salt), token)
         return Password(salt, token_digest(token))
 
@@ -157,65 +193,79 @@ class Passwords:
             hashlib.sha256(name.encode()).digest(),
             password.encode()[: PASSWORD_BYTES + 1],
             stored or self._nobody,
+            monotonic(),
             asyncio.get_running_loop().create_future(),
         )
-        self._enqueue(attempt)
+        self._count_unproven(attempt.source, 1)
+        queue = self._enqueue(attempt)
         try:
             async with asyncio.timeout(wait_s):
                 return await attempt.token
         except TimeoutError:
             raise _overloaded() from None
+        finally:
+            queue.pop(attempt, None)
 
-    def _enqueue(self, attempt: _Attempt) -> None:
+    def _enqueue(self, attempt: _Attempt) -> dict[_Attempt, None]:
         pair = attempt.source, attempt.name
         label = pair if pair in self._regulars else attempt.source
         if (queue := self._queues.get(label)) is None:
-            queue = self._queues[label] = deque()
+            queue = self._queues[label] = {}
             task = asyncio.create_task(self._serve(label, queue))
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
         if len(queue) == QUEUED_LOGINS:
-            _fail(queue.popleft().token, _overloaded())
-        queue.append(attempt)
+            del queue[oldest := next(iter(queue))]
+            _fail(oldest.token, _overloaded())
+        queue[attempt] = None
+        return queue
 
-    async def _serve(self, label: object, queue: deque[_Attempt]) -> None:
+    async def _serve(self, label: object, queue: dict[_Attempt, None]) -> None:
         """Check the logins of one queue, whether or not their callers still wait for the result.
 
         The newest login is first, so that a user overtakes the waiting guesses of a stranger at
         the same address.
         """
         while queue:
-            attempt = queue.pop()
+            attempt, _ = queue.popitem()
             await _fulfil(attempt.token, partial(self._check, attempt))
         del self._queues[label]
 
     async def _check(self, attempt: _Attempt) -> bytes | None:
-        source, name, password, stored, _ = attempt
+        source, name, password, stored, *_ = attempt
         fingerprint = self._fingerprint(password, stored.salt)
         try:
-            token = self._tokens.get(fingerprint) or await self._hasher.derive(
-                password, stored.salt, self._recent_failures(source)
-            )
+            token = self._tokens.get(fingerprint) or await self._derive(attempt)
         except CallError:  # the error reveals that this is not a remembered password
             await sleep(DELAYS_S[-1])
             raise
         if hmac.compare_digest(token_digest(token), stored.digest):
+            if fingerprint not in self._tokens:
+                self._hasher.share(password, stored.salt, token)
             _remember(self._tokens, fingerprint, token)
             _remember(self._regulars, (source, name), None)
+            self._count_unproven(source, -1)
             return token
-        if (excess := max(self._count(source), self._count(name)) - FREE_FAILURES) > 0:
+        failures = max(_count(self._failures, subject, 1) for subject in (source, name))
+        if (excess := failures - FREE_FAILURES) > 0:
             await sleep(DELAYS_S[min(excess, len(DELAYS_S)) - 1])
         return None
 
-    def _recent_failures(self, subject: str | bytes) -> int:
-        count, last = self._failures.get(subject, (0, 0.0))
-        return count if monotonic() - last < FORGET_S else 0
+    async def _derive(self, attempt: _Attempt) -> bytes:
+        """Hash a login's password. Raise CallError if its caller leaves before the hash begins."""
+        rank = partial(self._rank, attempt)
+        job = self._hasher.derive(attempt.password, attempt.stored.salt, rank)
+        attempt.token.add_done_callback(lambda _: self._hasher.withdraw(job))
+        return await job.token
 
-    def _count(self, subject: str | bytes) -> int:
-        """Record a failure, and return the number of recent failures."""
-        count = self._recent_failures(subject) + 1
-        _remember(self._failures, subject, (count, monotonic()))
-        return count
+    def _rank(self, attempt: _Attempt) -> float:
+        own = _recent(self._unproven, attempt.source)
+        has_guessing_neighbours = _recent(self._unproven, _network_of(attempt.source)) > own
+        return (own + has_guessing_neighbours) * PENALTY_S - attempt.arrived_at
+
+    def _count_unproven(self, source: str, change: int) -> None:
+        for subject in {source, _network_of(source)}:
+            _count(self._unproven, subject, change)
 
     def _fingerprint(self, password: bytes, salt: bytes) -> bytes:
         return hmac.digest(self._secret, salt + password, "sha256")
@@ -240,6 +290,18 @@ async def _fulfil(future: "asyncio.Future[Any]", work: Callable[[], Awaitable[ob
 def _fail(future: "asyncio.Future[Any]", error: Exception) -> None:
     if not future.done():
         future.set_exception(error)
+
+
+def _recent(table: _Counts, subject: str | bytes) -> int:
+    count, last = table.get(subject, (0, 0.0))
+    return count if monotonic() - last < FORGET_S else 0
+
+
+def _count(table: _Counts, subject: str | bytes, change: int) -> int:
+    """Change a subject's recent count, and return the new count."""
+    count = max(_recent(table, subject) + change, 0)
+    _remember(table, subject, (count, monotonic()))
+    return count
 
 
 def _remember(table: dict[Any, Any], key: object, value: object) -> None:

@@ -197,32 +197,88 @@ async def test_hanging_up_does_not_make_the_remembered_password_quick_to_guess(b
     assert raised.value.reason is Reason.OVERLOAD
 
 
-async def test_hashes_run_one_at_a_time_from_a_bounded_queue(bench):
-    assert await bench.login("right")
+async def hold_the_hasher(bench):
+    """Start a guess whose hash waits for `bench.may_hash`, and return that login."""
     bench.may_hash.clear()
-    running = bench.login("guess", ELSEWHERE, "nobody")
-    await bench.until(lambda: len(bench.hashes) == 2)
-    count = passwords.QUEUED_HASHES + 1
-    *queued, excess = (bench.login("guess", f"198.51.100.{n}:1", f"u{n}") for n in range(count))
+    bench.hashes.clear()
+    running = bench.login("first", "203.0.113.1:1", "nobody")
+    await bench.until(lambda: bench.hashes)
+    return running
 
-    with pytest.raises(CallError) as raised:
-        await excess
-    assert (raised.value.reason, bench.delays) == (Reason.OVERLOAD, [1])
+
+async def order_of_hashes(bench, *logins):
+    """Queue logins behind a running hash, and return their passwords in the order of hashing."""
+    tasks = [await hold_the_hasher(bench)]
+    for password, caller in logins:
+        tasks.append(bench.login(password, caller))
+        await asyncio.sleep(0)
+    await bench.until(lambda: len(bench.passwords._hasher._jobs) == len(logins))
+    bench.may_hash.set()
+    await asyncio.gather(*tasks)
+    return [password.decode() for password, *_ in bench.hashes[1:]]
+
+
+def guesses_from(pattern, count=100):
+    return [("guess", pattern.format(number)) for number in range(count)]
+
+
+async def test_hashes_run_one_at_a_time_and_a_remembered_password_needs_none(bench):
     assert await bench.login("right")
-    assert len(bench.hashes) == 2
+    running = await hold_the_hasher(bench)
+    queued = [bench.login(*each) for each in guesses_from("198.51.100.{}:1")]
+
+    assert await bench.login("right")
+    assert len(bench.hashes) == 1
     bench.may_hash.set()
     assert set(await asyncio.gather(running, *queued)) == {None}
 
 
-async def test_a_first_login_overtakes_the_guesses_of_many_addresses(bench):
-    def guess_from_everywhere():
-        return [bench.login("guess", f"198.51.100.{n}:1") for n in range(passwords.QUEUED_HASHES)]
+async def test_a_first_login_overtakes_the_first_guesses_of_many_addresses(bench):
+    order = await order_of_hashes(bench, *guesses_from("10.{}.0.1:1"), ("right", HOME))
 
-    await asyncio.gather(*guess_from_everywhere())
-    bench.hashes.clear()
-    await asyncio.gather(*guess_from_everywhere(), bench.login("right"), return_exceptions=True)
+    assert order[0] == "right"
 
-    assert bench.hashes[0][0] == b"right"
+
+async def test_a_first_login_stays_ahead_of_addresses_that_have_guessed_before(bench):
+    guesses = guesses_from("10.{}.0.1:1")
+    await order_of_hashes(bench, *guesses)
+
+    assert (await order_of_hashes(bench, ("right", HOME), *guesses))[0] == "right"
+
+
+@pytest.mark.parametrize("network", ["198.51.100.{}:1", "[2001:db8:0:{}::1]:1"])
+async def test_a_first_login_stays_ahead_of_new_addresses_of_one_network(bench, network):
+    assert (await order_of_hashes(bench, ("right", HOME), *guesses_from(network)))[0] == "right"
+
+
+async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(bench):
+    guesses = guesses_from("10.{}.0.1:1")
+    running = await hold_the_hasher(bench)
+    abandoned = [bench.login(*each, wait_s=0.01) for each in guesses]
+    await asyncio.gather(*abandoned, return_exceptions=True)
+    await bench.until(lambda: len(bench.delays) == len(guesses))
+    bench.may_hash.set()
+    await running
+
+    assert len(bench.hashes) == 1
+    assert (await order_of_hashes(bench, ("right", HOME), *guesses))[0] == "right"
+
+
+async def test_the_logins_of_one_user_at_many_addresses_need_one_hash(bench):
+    logins = [("right", caller) for _, caller in guesses_from("10.{}.0.1:1")]
+
+    assert await order_of_hashes(bench, *logins) == ["right"]
+
+
+async def test_a_new_password_overtakes_all_logins(bench):
+    running = await hold_the_hasher(bench)
+    changing = asyncio.create_task(bench.passwords.hash("new"))
+    guesses = [bench.login(*each) for each in guesses_from("10.{}.0.1:1")]
+    await bench.until(lambda: len(bench.passwords._hasher._jobs) > len(guesses))
+    bench.may_hash.set()
+    await asyncio.gather(running, changing, *guesses)
+
+    assert bench.hashes[1][0] == b"new"
 
 
 @pytest.mark.parametrize(
