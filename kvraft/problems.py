@@ -343,6 +343,14 @@ class Code(Enum):
         "raise the limit (`kvraft limits`), or reduce the use",
     )
     """A limit was set lower than the store's use of it. The store deletes nothing to meet it."""
+    LIMIT_NEAR = "the limit {resource} is nearly or fully used: {used} of {limit} {detail}"
+    """A node or the cluster uses more than 85 % of a limit at which it rejects requests."""
+    STRANGERS_LIMITED = (
+        "callers without a valid credential have filled their allowance ({resources}), and "
+        "displace each other; users keep their capacity",
+        "the audit log names their addresses",
+    )
+    """Callers without a valid credential use more than 85 % of what a node allows them."""
 
     # -- Settings and certificates
     SETTINGS_INVALID = "{detail}; this node keeps running, but a restart would fail"

@@ -154,8 +154,10 @@ groups:
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#upgrade
 
       - alert: KvraftRefusals
+        # Logins are left out, because anybody can send more wrong passwords than a node can check.
         expr: >-
-          sum by (job) (rate(kvraft_requests_total{reason=~"NO_QUORUM|OVERLOAD|UNKNOWN_RESULT"}[5m]))
+          sum by (job) (rate(kvraft_requests_total{reason=~"NO_QUORUM|OVERLOAD|UNKNOWN_RESULT",
+          method!~"AccessService/Login|etcd.Auth/Authenticate"}[5m]))
           / sum by (job) (rate(kvraft_requests_total[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
@@ -306,6 +308,18 @@ groups:
             The table of results stored for retries is nearly full. Combine writes into transactions, or raise
             `outcome_bytes` with `kvraft limits`.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
+
+      - alert: KvraftNearLimit
+        # The excluded resources have rules of their own. Strangers may fill their allowance without harm.
+        expr: >-
+          max by (job, resource) (kvraft_resource_used{scope!="strangers",
+          resource!~"state_bytes|memory_bytes|leases|sessions|outcome_bytes"} / kvraft_resource_limit) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of the limit {{ $labels.resource }}."
+          description: "At the limit, requests are rejected. `kvraft status` names the node and the remedy."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#limits
 
       - alert: KvraftLockStuck
         expr: max by (job) (kvraft_locks_too_long) > 0

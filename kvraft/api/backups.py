@@ -22,7 +22,7 @@ class Backups:
         self._calls, self._node = calls, node
         self.last_sent_s = 0.0
         """Unix time at which the last complete backup was sent."""
-        self._open = 0
+        self.open = 0
 
     async def send(
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
@@ -30,14 +30,14 @@ class Backups:
         """Take a snapshot now and stream its file; raise CallError on failure."""
         keeper = self._calls.gateway.gatekeeper
         user, outcome = keeper.user(context), OK
-        self._open += 1
+        self.open += 1
         try:
             await self._stream(request, context, send)
         except BaseException as error:
             outcome = outcome_of(error)
             raise
         finally:
-            self._open -= 1
+            self.open -= 1
             keeper.audit.record(
                 Event.BACKUP, outcome, user=user, address=context.caller, method=context.method
             )
@@ -48,7 +48,7 @@ class Backups:
         """Stream the snapshot file. Backups are exempt from the maximum request deadline."""
         calls, node = self._calls, self._node
         limit = calls.limits.backups
-        if self._open > limit:
+        if self.open > limit:
             text = f"too many backups are in progress (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         options = ReadOptions(is_serializable(request.consistency))

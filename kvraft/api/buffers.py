@@ -39,8 +39,11 @@ class BufferBudget:
     budget in every event loop iteration would evict each ordinary request before its handler runs.
     """
 
-    def __init__(self, limit: int, now: Callable[[], float]) -> None:
-        self.limit = limit
+    def __init__(
+        self, limit: int, now: Callable[[], float], exempt: Callable[[], int] = int
+    ) -> None:
+        """`exempt` returns the bytes of strangers, which have an allowance of their own."""
+        self.limit, self._exempt = limit, exempt
         self.used = 0
         self.evictions = 0
         self._now = now
@@ -79,7 +82,7 @@ class BufferBudget:
 
     def enforce(self) -> None:
         """Evict holders until the buffered bytes are within the limit."""
-        while self.used > self.limit:
+        while self.used > self.limit and self.used - self._exempt() > self.limit:
             is_protected = self.used - self._large_bytes <= self.limit * SMALL_SHARE
             holder = next(iter(self._large if is_protected else self._holders))
             self.record(holder, 0)

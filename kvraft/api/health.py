@@ -20,7 +20,7 @@ class Health:
 
     def __init__(self, node: Node, limits: ServiceLimits) -> None:
         self._node, self._limits = node, limits
-        self._watches = 0
+        self._watches = self.limited_watches = 0
         self.is_serving = False
         self._reading: asyncio.Future[None] | None = None
         self._read_at = 0.0
@@ -30,13 +30,19 @@ class Health:
         self.is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
 
-    async def watch(self, report: Callable[[], Awaitable[None]], *, probe: bool) -> None:
-        """Call `report` now and whenever health changes. If `probe` is set, run a check first."""
+    async def watch(
+        self, report: Callable[[], Awaitable[None]], *, probe: bool, is_stranger: bool = False
+    ) -> None:
+        """Call `report` now and whenever health changes. If `probe` is set, run a check first.
+
+        The watch of a stranger counts against the strangers' allowance instead of the limit.
+        """
         limit = self._limits.watches
-        if self._watches >= limit:
+        if self.limited_watches >= limit and not is_stranger:
             text = f"too many health watches are open (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         self._watches += 1
+        self.limited_watches += not is_stranger
         try:
             if probe:
                 await self.check()
@@ -51,6 +57,7 @@ class Health:
                 await changed.wait()
         finally:
             self._watches -= 1
+            self.limited_watches -= not is_stranger
 
     async def check(self) -> str | None:
         """Return why requests that need a quorum would fail now, or None if the node is ready.

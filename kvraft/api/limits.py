@@ -128,6 +128,18 @@ class ServiceLimits:
     budget, a node ends the calls that have stalled longest. A node with little memory lowers this
     limit. With grpcio's server, the budget does not cover the buffers of gRPC itself.
     """
+    stranger_connections: int = 8_192
+    """Maximum number of connections on each listener that have not presented a valid credential,
+    while access control is on. A node with little memory lowers this limit.
+    """
+    stranger_calls: int = 2_048
+    """Maximum number of calls and streams without a valid credential, while access control is on.
+    They do not count towards the other limits on calls.
+    """
+    stranger_bytes: int = 16 << 20
+    """Memory for the requests and responses of callers without a valid credential, while access
+    control is on. It adds to `buffer_bytes`. A node with little memory lowers this limit.
+    """
     header_bytes: int = 32 << 10
     """Maximum size of a gRPC call's metadata. A node closes a connection that exceeds the limit."""
     stream_window_bytes: int = 1 << 20
@@ -155,6 +167,10 @@ class ServiceLimits:
         """Return the limit on all open gRPC calls, including those without a request yet."""
         return 2 * self.calls
 
+    def unreserved(self, calls: int) -> int:
+        """Return the part of a limit on calls that connections with many open calls may use."""
+        return max(calls - self.reserved_calls, self.streams)
+
 
 BUFFER_SHARE = 16
 """The budget for buffered requests and responses is at most 1/16 of the memory limit."""
@@ -164,7 +180,14 @@ BUFFER_LEAST_BYTES = 16 << 20
 
 def service_limits(allowed: int, connections: int) -> ServiceLimits:
     """Return the limits for a memory limit of `allowed` bytes (0 if unknown)."""
-    budget = ServiceLimits().buffer_bytes
+    full = ServiceLimits()
+    budget = full.buffer_bytes
     if allowed:
         budget = min(budget, max(allowed // BUFFER_SHARE, BUFFER_LEAST_BYTES))
-    return ServiceLimits(connections=connections, buffer_bytes=budget)
+    share = budget / full.buffer_bytes
+    return ServiceLimits(
+        connections=connections,
+        buffer_bytes=budget,
+        stranger_connections=int(full.stranger_connections * share),
+        stranger_bytes=max(int(full.stranger_bytes * share), full.message_bytes),
+    )

@@ -32,7 +32,7 @@ class MemberWatches:
     def __init__(self, node: Node, limits: ServiceLimits, gateway: Gateway) -> None:
         self._node, self._limits, self._gateway = node, limits, gateway
         self._access_revision = 0
-        self._watches = 0
+        self.count = 0
         self._endpoints: dict[str, str] = {}
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -48,10 +48,10 @@ class MemberWatches:
         """Send the members' client addresses now and after each change, until the node stops."""
         del request
         limit = self._limits.member_watches
-        if self._watches >= limit:
+        if self.count >= limit:
             text = f"too many watches of the members are open (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
-        self._watches += 1
+        self.count += 1
         try:
             if self._timer is None:
                 self._poll()
@@ -70,7 +70,7 @@ class MemberWatches:
                     return
                 await changed.wait()
         finally:
-            self._watches -= 1
+            self.count -= 1
 
     def note_poll(self, request: cluster_pb2.MembersRequest) -> None:
         """Record a request for the member list, if its client may depend on polling."""
@@ -103,5 +103,5 @@ class MemberWatches:
         if self._refresh() or checked != self._access_revision:
             self._notify()
         self._timer = None
-        if self._watches and not self._is_stopped:
+        if self.count and not self._is_stopped:
             self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)

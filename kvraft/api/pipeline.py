@@ -158,6 +158,8 @@ class PipelineStream:
         self._stall_timer: asyncio.TimerHandle | None = None
         """Detects a client that stops reading. All replies share one timer, to save CPU time."""
         self._is_stalled = False
+        self._is_stranger = False
+        """A stranger's calls run one at a time, because each of them waits for a read barrier."""
 
     async def run(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
         """Serve until the client closes the stream and all calls are answered.
@@ -221,7 +223,14 @@ class PipelineStream:
         shared, count = self._shared, len(self._open)
         shared.unanswered += count - self._counted
         self._counted = count
+        if self._is_stranger and self._judge():
+            return 1
         return inf if shared.unanswered < shared.unanswered_limit else MODEST_CALLS
+
+    def _judge(self) -> bool:
+        """Find out whether the client is a stranger, and return the result."""
+        self._is_stranger = self._gateway.gatekeeper.would_refuse(self._context, ANY_USER)
+        return self._is_stranger
 
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is overloaded."""
@@ -267,6 +276,7 @@ class PipelineStream:
             require(not_within("calls", count, limits.pipeline_batch))
         size = message.ByteSize() // count
         now = begun_at = clock()
+        self._judge()
         allowance, slice_s = self._allowance(), limits.pipeline_slice_ms / 1000
         reads: _Reads = {}
         try:

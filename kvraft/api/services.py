@@ -20,6 +20,7 @@ from kvraft.api.backlog_index import BacklogIndex
 from kvraft.api.backups import Backups
 from kvraft.api.buffers import BufferBudget
 from kvraft.api.calls import Answering, Calls
+from kvraft.api.capacity import Capacity, Usage
 from kvraft.api.cluster import ClusterService, HostStatus
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, Wording, wording_of
@@ -36,6 +37,7 @@ from kvraft.api.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
 from kvraft.api.pipeline import Pipelines
 from kvraft.api.requests import Unreadable
 from kvraft.api.sessions import SessionService
+from kvraft.api.strangers import Strangers
 from kvraft.api.traffic import Traffic
 from kvraft.api.unary import CallCounter, DataMethod, counted
 from kvraft.api.watches import WatchService
@@ -170,9 +172,12 @@ class Services:
         self.logins = Logins(limits, self.host_status.on_password)
         self.gateway, self.traffic = Gateway(node, limits, self.gatekeeper), Traffic(node)
         self.health = Health(node, limits)
-        self.buffers = BufferBudget(limits.buffer_bytes, node.now)
-        self.unary_calls = CallCounter("calls", limits)
-        self._streams = CallCounter("streams", limits)
+        self.strangers = strangers = Strangers(self.gateway, limits)
+        self.buffers = BufferBudget(limits.buffer_bytes, node.now, lambda: strangers.buffers.used)
+        self.unary_calls = CallCounter("calls", limits, strangers.calls)
+        self._streams = CallCounter("streams", limits, strangers.calls)
+        self.capacity = Capacity(node, strangers)
+        self.capacity.add(self._usage)
         self.turns = Turns()
         self.calls = calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
         keys, sessions = KeyValueService(calls), SessionService(calls)
@@ -262,6 +267,20 @@ class Services:
             history_age_s=self._history_age_s(),
             last_backup_s=self.backups.last_sent_s,
         )
+
+    def _usage(self) -> Usage:
+        limits, buffered = self.limits, max(self.buffers.used - self.strangers.buffers.used, 0)
+        return {
+            "calls": (
+                self.unary_calls.of_users,
+                min(limits.unreserved(limits.calls), limits.calls),
+            ),
+            "streams": (self._streams.of_users, limits.calls),
+            "health_watches": (self.health.limited_watches, limits.watches),
+            "member_watches": (self.member_watches.count, limits.member_watches),
+            "backups": (self.backups.open, limits.backups),
+            "buffer_bytes": (buffered, self.buffers.limit),
+        }
 
     def _history_age_s(self) -> float:
         machine = self._node.machine

@@ -12,6 +12,7 @@ from kvraft.api.limits import ServiceLimits
 from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse, LongResponse, Turns
 from kvraft.api.needs import PUBLIC
 from kvraft.api.requests import Unreadable
+from kvraft.api.strangers import Allowance
 from kvraft.api.traffic import OK, UNANSWERED, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.layouts import value
@@ -21,14 +22,19 @@ from kvraft.replica.retries import Cancellable
 class CallCounter:
     """Limits the number of calls of one kind that are in progress."""
 
-    def __init__(self, kind: str, limits: ServiceLimits) -> None:
+    def __init__(self, kind: str, limits: ServiceLimits, strangers: Allowance) -> None:
         self.count = 0
-        self._kind, self._limit = kind, limits.calls
+        self._kind, self._limit, self._strangers = kind, limits.calls, strangers
+
+    @property
+    def of_users(self) -> int:
+        """The number of calls that count towards the limit."""
+        return max(self.count - self._strangers.used, 0)
 
     def admit(self, request: object) -> None:
         """Count a call. Raises CallError if the call must be rejected, but counts it even then."""
         self.count += 1
-        if self.count > self._limit:
+        if self.count > self._limit and self.of_users > self._limit:
             text = f"more than {self._limit} {self._kind} are in progress on this node"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self._limit)
         if isinstance(request, Unreadable):

@@ -7,6 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, Protocol, cast
 
@@ -39,15 +40,46 @@ class Retiring(Protocol):
         """Finish the work in progress soon, and close the connection."""
 
 
+class Admission(Protocol):
+    """Decides which connections give way. A connection is named by its file descriptor."""
+
+    @property
+    def strangers(self) -> int:
+        """The number of connections that would give way to a new one."""
+
+    def admit(
+        self, descriptor: int, address: str, evict: Callable[[], None], *, is_full: bool
+    ) -> bool:
+        """Return whether a new connection may stay. If the listener `is_full`, the result is True
+        only after another connection has been evicted.
+        """
+
+    def is_crowding(self, descriptor: int) -> bool:
+        """Return whether a connection's handshake should wait for those of other connections."""
+
+    def forget(self, descriptor: int) -> None:
+        """Note that an admitted connection is closed."""
+
+
 class _Socket(socket.socket):
     """An accepted socket that reports when it is closed, whichever protocol it has by then."""
 
-    __slots__ = ("closed",)
+    __slots__ = ("closed", "is_evicted", "transport")
     closed: Callable[["_Socket"], None]
+    transport: asyncio.Transport | None
+    is_evicted: bool
 
     def close(self) -> None:
-        super().close()
         self.closed(self)
+        self.transport = None
+        super().close()
+
+    def evict(self) -> None:
+        """Free the file descriptor now or, if the socket has no transport yet, once it has one."""
+        self.is_evicted = True
+        if self.transport is not None:
+            self.transport.abort()  # the event loop no longer uses the descriptor after this
+            self.close()
 
 
 class _Verified(NamedTuple):
@@ -73,6 +105,7 @@ class ClientListener:
         tls: Certificates | None = None,
         alpn: Sequence[str] = (),
         is_reviewed: Callable[[asyncio.BaseProtocol], bool] = lambda _: True,
+        admission: Admission | None = None,
     ) -> None:
         """Create a listener that is not open yet.
 
@@ -80,11 +113,13 @@ class ClientListener:
         connection, which must be `Retiring`. `limit` is the maximum number of open connections,
         including those in the TLS handshake, for which a client has `handshake_s` seconds. `alpn`
         lists the application protocols in order of preference. A connection whose client
-        certificate is no longer accepted is retired if its protocol `is_reviewed`.
+        certificate is no longer accepted is retired if its protocol `is_reviewed`. Without an
+        `admission`, a full listener refuses every new connection.
         """
         self._use = use
         self._connect = connect
         self._limit = limit
+        self._admission = admission
         self._handshake_s = handshake_s
         self._tls = tls
         self._alpn = tuple(alpn)
@@ -104,6 +139,11 @@ class ClientListener:
         """Number of open connections."""
         return len(self._sockets)
 
+    def usage(self) -> tuple[int, int]:
+        """Return the number of connections that would not give way to a new one, and the limit."""
+        strangers = 0 if self._admission is None else self._admission.strangers
+        return len(self._sockets) - strangers, self._limit
+
     async def open(self, host: str, port: int) -> str:
         """Start listening and return the address with the actual port, or raise BindError.
 
@@ -121,7 +161,7 @@ class ClientListener:
                 context, self._connect, self._handshake_s, shared_pacer(), self._handshake_failed
             )
             self._reviewing = asyncio.create_task(self._review(self._tls))
-        self._listener = Listener(sockets, self._admit, self._failed, batch=BATCH)
+        self._listener = Listener(sockets, self._admit, self._failed, BATCH, self._is_ready)
         return f"{shown}:{self._listener.port}"
 
     async def close(self) -> None:
@@ -136,9 +176,15 @@ class ClientListener:
             for handshake in list(self._acceptor.handshakes):
                 handshake.abort()
 
+    def _is_ready(self) -> bool:
+        """Return False while an evicted connection still occupies a file descriptor."""
+        return len(self._sockets) <= self._limit
+
     def _admit(self, accepted: socket.socket) -> None:
-        if len(self._sockets) >= self._limit:
-            accepted.close()
+        sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
+        sock.closed, sock.transport, sock.is_evicted = self._forget, None, False
+        if not self._has_room(sock):
+            sock.close()
             self.refusals += 1
             self._warn(
                 "limit",
@@ -147,28 +193,49 @@ class ClientListener:
                 "idle clients, or raise the node's limit on open files",
             )
             return
-        sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
-        sock.closed = self._forget
         platforms.limit_unsent_data(sock, UNSENT_BYTES)
         self._sockets.add(sock)
         task = asyncio.create_task(self._attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
+    def _has_room(self, sock: _Socket) -> bool:
+        is_full = len(self._sockets) >= self._limit
+        if self._admission is None:
+            return not is_full
+        address = ""
+        with suppress(OSError):  # the client has disconnected
+            address = "{}:{}".format(*sock.getpeername())
+        return self._admission.admit(sock.fileno(), address, sock.evict, is_full=is_full)
+
+    def _is_crowding(self, sock: _Socket) -> bool:
+        return self._admission is not None and self._admission.is_crowding(sock.fileno())
+
     async def _attach(self, sock: _Socket) -> None:
         """Give a socket its transport, which sets TCP_NODELAY and closes the socket in the end."""
         connect = self._connect
         if self._acceptor is not None:
-            connect = partial(TlsHandshake, self._acceptor, partial(self._established, sock))
+            established, is_crowding = (
+                partial(self._established, sock),
+                partial(self._is_crowding, sock),
+            )
+            connect = partial(TlsHandshake, self._acceptor, established, is_crowding)
         try:
-            await asyncio.get_running_loop().connect_accepted_socket(connect, sock)
+            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(connect, sock)
         except OSError:  # the client has disconnected
             sock.close()
         except Exception:  # a bug in the protocol ends only this connection
             logger.exception("cannot serve a connection for %s", self._use)
             sock.close()
+        else:
+            if sock in self._sockets:
+                sock.transport = transport
+            if sock.is_evicted:
+                sock.evict()
 
     def _forget(self, sock: _Socket) -> None:
+        if sock in self._sockets and self._admission is not None:
+            self._admission.forget(sock.fileno())
         self._sockets.discard(sock)
         self._verified.pop(sock, None)
 

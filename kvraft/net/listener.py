@@ -62,12 +62,14 @@ class Listener:
         admit: Callable[[socket.socket], None],
         failed: Callable[[OSError], None],
         batch: int = 1,
+        is_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         """`admit` is called with each new connection, and `failed` with each accept error.
 
         `batch` limits the accepts per loop iteration, so that a flood cannot block the event loop.
+        Connections wait in the backlog for the few iterations in which `is_ready` returns False.
         """
-        self._batch = batch
+        self._batch, self._is_ready = batch, is_ready
         self._sockets = sockets
         self._admit = admit
         self._failed = failed
@@ -114,6 +116,8 @@ class Listener:
         `loop.sock_accept` is not used, because cancelling it at the wrong moment leaks the socket.
         """
         for _ in range(self._batch):
+            if not self._is_ready():
+                return
             try:
                 sock, _ = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

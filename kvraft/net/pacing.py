@@ -1,7 +1,8 @@
 """Spreads the TLS handshakes of clients over time, so that they cannot block the event loop.
 
 A handshake takes a millisecond or more of processor time. If a thousand ran in one loop iteration,
-the leader would send no heartbeat for longer than the election timeout.
+the leader would send no heartbeat for longer than the election timeout. The HTTP requests of
+callers without a valid credential are paced in the same way.
 """
 
 import asyncio
@@ -21,6 +22,24 @@ OVERLOAD_S: Final = 2.0
 Step = Callable[[], None]
 
 
+class _Queue:
+    """Waiting steps, with the times at which they were queued."""
+
+    def __init__(self) -> None:
+        self.started: OrderedDict[Step, float] = OrderedDict()
+        self.new: OrderedDict[Step, float] = OrderedDict()
+        """The first steps of handshakes."""
+
+    def __bool__(self) -> bool:
+        return bool(self.started or self.new)
+
+    def take(self, now: float) -> Step:
+        if self.started:
+            return self.started.popitem(last=False)[0]
+        is_overloaded = now - next(iter(self.new.values())) >= OVERLOAD_S
+        return self.new.popitem(last=is_overloaded)[0]
+
+
 class HandshakePacer:
     """Runs handshake steps for a limited time in each loop iteration.
 
@@ -31,21 +50,24 @@ class HandshakePacer:
 
     def __init__(self, clock: Callable[[], float] = perf_counter) -> None:
         self._clock = clock
-        self._started: OrderedDict[Step, float] = OrderedDict()
-        self._new: OrderedDict[Step, float] = OrderedDict()
-        """The first steps of handshakes, with the times at which they were queued."""
+        self._queues = _Queue(), _Queue()
+        """The steps of ordinary clients, and those that run only while the first queue is empty."""
         self._paused_at: float | None = None
         """The time since which the next slice is scheduled, or None if there is no work."""
 
-    def add(self, step: Step, *, is_started: bool) -> None:
-        """Queue a step. `is_started` means that the node has already answered the client."""
-        (self._started if is_started else self._new).setdefault(step, self._clock())
+    def add(self, step: Step, *, is_started: bool, is_crowding: bool = False) -> None:
+        """Queue a step. `is_started` means that the node has already answered the client, and
+        `is_crowding` that the client is one of many strangers at its address.
+        """
+        queue = self._queues[is_crowding]
+        (queue.started if is_started else queue.new).setdefault(step, self._clock())
         if self._paused_at is None:
             self._schedule()
 
     def discard(self, step: Step) -> None:
-        self._started.pop(step, None)
-        self._new.pop(step, None)
+        for queue in self._queues:
+            queue.started.pop(step, None)
+            queue.new.pop(step, None)
 
     def _schedule(self) -> None:
         self._paused_at = self._clock()
@@ -55,19 +77,13 @@ class HandshakePacer:
         now = self._clock()
         end = now + min(max(now - paused_at, SHORTEST_SLICE_S), LONGEST_SLICE_S)
         try:
-            while (self._started or self._new) and now < end:
-                self._next(now)()
+            while (queue := self._queues[0] or self._queues[1]) and now < end:
+                queue.take(now)()
                 now = self._clock()
         finally:  # an exception in one step must not stop the other handshakes
             self._paused_at = None
-            if self._started or self._new:
+            if any(self._queues):
                 self._schedule()
-
-    def _next(self, now: float) -> Step:
-        if self._started:
-            return self._started.popitem(last=False)[0]
-        is_overloaded = now - next(iter(self._new.values())) >= OVERLOAD_S
-        return self._new.popitem(last=is_overloaded)[0]
 
 
 _PACERS: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakePacer]] = WeakKeyDictionary()

@@ -62,9 +62,13 @@ class TlsHandshake(asyncio.BufferedProtocol):
     """A socket's protocol until the handshake has succeeded. A `TlsTransport` then replaces it."""
 
     def __init__(
-        self, acceptor: TlsAcceptor, established: Callable[["TlsTransport"], None]
+        self,
+        acceptor: TlsAcceptor,
+        established: Callable[["TlsTransport"], None],
+        is_crowding: Callable[[], bool] = bool,
     ) -> None:
-        self._acceptor = acceptor
+        """While `is_crowding` returns True, the handshakes of other clients go first."""
+        self._acceptor, self._is_crowding = acceptor, is_crowding
         self._established = established
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session: ssl.SSLObject | None = None
@@ -100,7 +104,9 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._left_s = self._timer.when() - asyncio.get_running_loop().time()
             self._timer.cancel()
             self._timer = None
-            self._acceptor.pacer.add(self._step, is_started=self._is_answered)
+            self._acceptor.pacer.add(
+                self._step, is_started=self._is_answered, is_crowding=self._is_crowding()
+            )
 
     def eof_received(self) -> bool:
         """Stay open only if the queued input may hold the end of the handshake, and a request."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft import platforms
 from kvraft.api.audit import Audit
+from kvraft.api.capacity import Capacity
 from kvraft.api.cluster import HostStatus
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.limits import service_limits
@@ -155,6 +156,7 @@ class Server:
         )
         self._audit = AuditOutput(config.audit_log, config.name) if config.audit_log else None
         self._plain_passwords = PlainPasswords(has_tls=config.client_tls is not None)
+        self._capacity: Capacity | None = None
         self._timing = Timing()
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
@@ -184,6 +186,8 @@ class Server:
         members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
         services = self._build_services(listeners, members)
         self._replica.reports.activity = services.traffic.activity
+        self._capacity = services.capacity
+        self._capacity.add(self._replica.usage)
         http = self._build_http(services) if for_http else None
         service = self._build_grpc(services, str(listen), http)
         self._engine.start()
@@ -270,6 +274,7 @@ class Server:
         yield from self._certificates.problems()
         yield from self._served.problems()
         yield from self._plain_passwords.problems()
+        yield from self._capacity.problems() if self._capacity else ()
         yield from self._audit.problems() if self._audit else ()
         replica, unreached = self._replica, self._transport.failures()
         is_cut_off = replica.cut_off_ms() >= CUT_OFF_MS and not replica.quorum_reachable()

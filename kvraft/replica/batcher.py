@@ -187,7 +187,7 @@ class Batcher:
         self.overloaded: Denied | None = None
         """The error for the last command rejected as OVERLOAD; cleared at each proposal or tick."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
-        self._queue_bytes = 0
+        self.queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
         self._may_gather = True
         """Whether all queued commands may be delayed to form a larger batch."""
@@ -227,7 +227,7 @@ class Batcher:
                 return
         encoded, command = encode_known(command)
         waiting = _Waiting(command, encoded, deadline, done)
-        beyond = self._queue_bytes + waiting.size - self._limits.queue_bytes
+        beyond = self.queue_bytes + waiting.size - self._limits.queue_bytes
         if beyond > 0 and (
             beyond > self._limits.queue_spare_bytes or not (first or may_pass(command))
         ):
@@ -244,7 +244,7 @@ class Batcher:
         elif not ahead:
             self._gather_until = gather_from + self._limits.gather_ms / 1000
         self.deadlines.add(waiting)
-        self._queue_bytes += waiting.size
+        self.queue_bytes += waiting.size
 
     def flush(self, now: float, stamp_ms: int) -> None:
         """Propose the queued commands, up to the limit on entries in flight."""
@@ -252,7 +252,7 @@ class Batcher:
             return
         while (self._first or self._queue) and self.may_propose():
             delay, congestion, queued = self._delay, self._congestion, len(self._queue)
-            is_backlog = congestion.behind or self._queue_bytes >= self._limits.batch_bytes
+            is_backlog = congestion.behind or self.queue_bytes >= self._limits.batch_bytes
             if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
                 return
             batch = self._take(now)
@@ -298,6 +298,11 @@ class Batcher:
         return None
 
     @property
+    def queued(self) -> int:
+        """The number of commands that wait to be proposed."""
+        return len(self._first) + len(self._queue)
+
+    @property
     def idle(self) -> bool:
         return not self._first and not self._queue and not self._in_flight
 
@@ -307,7 +312,7 @@ class Batcher:
             line = self._first if waiting in self._first else self._queue
             if waiting in line:
                 del line[waiting]
-                self._queue_bytes -= waiting.size
+                self.queue_bytes -= waiting.size
                 waiting.finish(late_unproposed())
             else:
                 waiting.finish(late_proposed())
@@ -318,7 +323,7 @@ class Batcher:
     def refuse_queued(self, denied: Denied) -> None:
         """Fail all unproposed commands with `denied`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
-        self._first, self._queue, self._queue_bytes = OrderedDict(), OrderedDict(), 0
+        self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
         self._may_gather, self.overloaded = True, None
         for waiting in refused:
@@ -328,7 +333,7 @@ class Batcher:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
         text = (
             f"the write queue is too long: {ahead} commands are waiting, the queue holds "
-            f"{self._queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
+            f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
         )
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
@@ -347,7 +352,7 @@ class Batcher:
             if batch and (size > limits.batch_bytes or cost > limits.batch_cost):
                 break
             del line[waiting]
-            self._queue_bytes -= waiting.size
+            self.queue_bytes -= waiting.size
             if waiting.deadline <= now:
                 self._finish(waiting, late_unproposed())
                 size -= len(waiting.encoded)

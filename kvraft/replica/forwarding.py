@@ -369,6 +369,11 @@ class Forwarder:
         self._silent_at = inf
         """Time at which this node stops waiting for responses from former leaders."""
 
+    @property
+    def unanswered(self) -> int:
+        """The number of forwarded commands that wait for the leader's response."""
+        return len(self._sent)
+
     def forward(
         self, leader: str, command: Command, *, now: float, deadline: float, done: Done
     ) -> None:

@@ -93,7 +93,7 @@ from kvraft.replica.reports import Reports
 from kvraft.replica.retries import Retries
 from kvraft.replica.serving import LOCKED, Serving
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
-from kvraft.replica.space import Admission
+from kvraft.replica.space import Admission, contents_bytes
 from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, too_early, waits_for
@@ -133,18 +133,18 @@ class Readers:
         self.waiting: list[_ReadGroup] = []
         """Reads that are waiting for the next read barrier to start."""
         self.deadlines: Deadlines[_ReadGroup] = Deadlines()
-        self._count = 0
+        self.count = 0
         self.barriers = 0
 
     def add(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         """Queue reads for the next read barrier. A barrier that is already in progress could miss
         writes that completed before these reads arrived.
         """
-        if self._count + reads > self._limits.readers:
-            text = f"too many reads are waiting for a quorum ({self._count})"
+        if self.count + reads > self._limits.readers:
+            text = f"too many reads are waiting for a quorum ({self.count})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
             return
-        self._count += reads
+        self.count += reads
         group = self.waiting[-1] if self.waiting else None
         if group is None or not group.callbacks or group.bucket != bucket_of(deadline):
             group = _ReadGroup(deadline)
@@ -155,7 +155,7 @@ class Readers:
 
     @property
     def is_idle(self) -> bool:
-        return not self._count
+        return not self.count
 
     def flush(self) -> None:
         """Start one read barrier for all waiting reads. At least one read must be waiting."""
@@ -164,7 +164,7 @@ class Readers:
         began = self._timings.now()
 
         def done(failure: Failure | None) -> None:
-            self._count -= sum([group.reads for group in groups])
+            self.count -= sum([group.reads for group in groups])
             denied = None if failure is None else self._no_round(failure)
             if denied is None:
                 self._timings.on_confirmed(began)
@@ -658,6 +658,25 @@ class Replica:
             "conditions": seen.decided,
             "conflicts": seen.conflicts,
             "longest_snapshot_slice_us": int(self._snapshotter.longest_slice_ms * 1000),
+        }
+
+    def usage(self) -> dict[str, tuple[int, int]]:
+        """Return the use and the limit of each resource whose exhaustion rejects requests."""
+        limits, retries, memory = self._limits, self.retries, self.admission.memory
+        allowed = memory.smallest[0] if memory.smallest else 0
+        contents = contents_bytes(self.machine.amounts())
+        room = max(contents + allowed - memory.needed_bytes(self.machine, allowed), 0)
+        waiting = max(len(retries.writes.waiting), len(retries.others.waiting))
+        return {
+            "watches": (len(self.watches), limits.watches),
+            "lock_streams": (len(self.locks), limits.lock_streams),
+            "readers": (self._readers.count, limits.readers),
+            "forwarded": (self._forwarder.unanswered, limits.forwarded),
+            "retry_requests": (waiting, limits.retry_requests),
+            "queue_commands": (self._batcher.queued, limits.queue_commands),
+            "queue_bytes": (self._batcher.queue_bytes, limits.queue_bytes),
+            "state_bytes": (self.machine.state_bytes, self.admission.state_limit),
+            "memory_bytes": (contents, room),
         }
 
     members_in = staticmethod(members_in)

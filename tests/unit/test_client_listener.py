@@ -393,10 +393,10 @@ async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls, m
         flooding, leaving = port.dial(), TlsClient(port)
         flooding.send(bytes(100_000))
         await leaving.hello()
-        await until(lambda: len(shared_pacer()._new) == 2)
+        await until(lambda: len(shared_pacer()._queues[0].new) == 2)
         leaving.sock.close()
         await until(lambda: port.listener.connections == 1)
-        (step,) = shared_pacer()._new
+        (step,) = shared_pacer()._queues[0].new
         assert step.__self__._incoming.pending == RECORD_BYTES
 
 

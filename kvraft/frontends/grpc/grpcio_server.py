@@ -2,16 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import grpc
 import grpc.aio
 
-from kvraft.api.context import ABSENT, Credential
+from kvraft.api.context import ABSENT, Credential, RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.api.services import Method, Services
+from kvraft.api.strangers import Claim, Strangers
+from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (
     LARGEST_MESSAGE_BYTES,
@@ -104,31 +108,67 @@ class _Codec:
 def _certificate_of(rpc: grpc.aio.ServicerContext[Any, Any]) -> Credential:
     """Return the same names as `metadata.certificate_of`."""
     known = rpc.auth_context()
-    parts = ("peer_uri", "peer_dns", "x509_common_name")
-    names = (name for part in parts for name in known.get(part, ()))
-    return Credential.of_certificate(name.decode(errors="replace") for name in names)
+
+    def names(*parts: str) -> list[str]:
+        return [name.decode(errors="replace") for part in parts for name in known.get(part, ())]
+
+    return Credential.of_certificate(names("peer_uri", "peer_dns"), names("x509_common_name"))
+
+
+@asynccontextmanager
+async def _claimed(strangers: Strangers, context: RequestContext) -> AsyncIterator[Claim]:
+    """Hold a call's claim; raise CallError if the claim is evicted."""
+    eviction = asyncio.timeout(None)
+    claim = strangers.call(context.caller, context.credential, partial(eviction.reschedule, 0))
+    try:
+        async with eviction:
+            yield claim
+    except TimeoutError:
+        if not eviction.expired():
+            raise
+    finally:
+        claim.close()
+    if eviction.expired():
+        raise strangers.error(Outcome.UNKNOWN)
+
+
+def _counted(request: bytes | AsyncIterator[bytes], claim: Claim) -> Any:
+    """Add a request, or each request of a stream, to the bytes of a claim."""
+    if isinstance(request, bytes):
+        claim.add(len(request))
+        return request
+    return (_counted(data, claim) async for data in request)
 
 
 def _handler_of(services: Services, method: Method, *, has_certificates: bool) -> Any:
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
     codec = _Codec(method, services.limits)
     decode = codec.decode_each if method.streams_requests else codec.decode
-    encode = codec.encode
+    encode, strangers = codec.encode, services.strangers
+
+    async def answer(
+        request: Any, context: RequestContext, rpc: grpc.aio.ServicerContext[Any, Any]
+    ) -> Any:
+        if not method.streams_responses:
+            response = await method.handler(request, context)
+            if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:
+                return await asyncio.to_thread(encode, response)  # joining releases the GIL
+            return encode(response)
+        if context.cluster is not None:
+            await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
+        return await method.handler(request, context, lambda each: rpc.write(encode(each)))
 
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:
             metadata, timeout = rpc.invocation_metadata() or (), rpc.time_remaining()
             certificate = _certificate_of(rpc) if has_certificates else ABSENT
             context = context_of(services, method, rpc.peer(), metadata, timeout, certificate)
-            request = decode(request)
-            if not method.streams_responses:
-                response = await method.handler(request, context)
-                if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:
-                    return await asyncio.to_thread(encode, response)  # joining releases the GIL
-                return encode(response)
-            if context.cluster is not None:
-                await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
-            return await method.handler(request, context, lambda each: rpc.write(encode(each)))
+            if not method.streams_responses and not strangers.includes(context.credential):
+                request = decode(request)
+                return await answer(request, context, rpc)
+            async with _claimed(strangers, context) as claim:
+                request = decode(_counted(request, claim))
+                return await answer(request, context, rpc)
         except (CallError, StatusError) as error:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or
             # hundreds of 4 MiB requests could stay in memory until the next garbage collection.

@@ -40,7 +40,9 @@ class Nghttp2Server:
             tls=tls,
             alpn=self._switch.alpn,
             is_reviewed=lambda protocol: close_expired or not isinstance(protocol, Connection),
+            admission=services.strangers.listener("client", services.limits.connections),
         )
+        services.capacity.add(lambda: {"client_connections": self.listener.usage()})
 
     async def start(self) -> None:
         """Start serving, or raise BindError. Port 0 picks a free port."""

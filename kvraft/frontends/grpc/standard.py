@@ -58,7 +58,7 @@ class HealthService:
     """Implements `grpc.health.v1.Health`. Every kvraft service reports the node's health."""
 
     def __init__(self, services: Services) -> None:
-        self._health = services.health
+        self._health, self._strangers = services.health, services.strangers
 
     async def check(self, request: Any, _context: RequestContext) -> Any:
         """Return a service's status; fail with NOT_FOUND if the service does not exist."""
@@ -82,10 +82,14 @@ class HealthService:
             for name in NAMES
         )
 
-    async def watch(self, request: Any, _context: RequestContext, send: Send[Any]) -> None:
+    async def watch(self, request: Any, context: RequestContext, send: Send[Any]) -> None:
         """Send the status of the named service now and whenever it changes."""
         name = decoded(request).service
-        await self._health.watch(lambda: send(self._response(name)), probe=name != LIVENESS)
+        await self._health.watch(
+            lambda: send(self._response(name)),
+            probe=name != LIVENESS,
+            is_stranger=self._strangers.includes(context.credential),
+        )
 
     def _response(self, service: str) -> health_pb2.HealthCheckResponse:
         if service not in NAMES:

@@ -16,8 +16,11 @@ from typing import NamedTuple, cast
 
 import h11
 
-from kvraft.api.buffers import BufferBudget
-from kvraft.frontends.metadata import certificate_of
+from kvraft.api.context import Credential
+from kvraft.api.services import Services
+from kvraft.api.strangers import Claim
+from kvraft.frontends.metadata import TOKEN_KEYS, certificate_of, token_credential
+from kvraft.net.pacing import shared_pacer
 
 logger = logging.getLogger("kvraft")
 
@@ -95,6 +98,10 @@ class Request:
         await self.connection.drain()
 
 
+_TOKEN_HEADERS = frozenset(
+    f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
+)
+
 Answer = Callable[[Request], Awaitable[Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
 Refusal = Callable[[int, str, str], Response]
@@ -108,9 +115,15 @@ class Connection(asyncio.Protocol):
         refusal: Refusal,
         others: set["Connection"],
         limits: HttpLimits,
-        budget: BufferBudget,
+        services: Services,
     ) -> None:
-        self._budget = budget
+        self._budget, self._strangers = services.buffers, services.strangers
+        self._call: Claim | None = None
+        """The claim of the current request. The connection's claim follows its latest request."""
+        self._input_bytes = 0
+        """Size of the input that has arrived since the connection was last idle."""
+        self._resumes = False
+        """Whether reading is paused only because the connection waits for its turn."""
         self._served_bytes = 0
         """Size of the current request's body, and of the input that has followed it."""
         self._held_bytes = 0
@@ -137,6 +150,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
         self.certificate = certificate_of(transport)
+        self._claim = self._strangers.claim_of(transport)
+        self._claim.present(self.certificate)
         self._others.add(self)
         self._end_after(self._limits.head_s)
 
@@ -146,6 +161,8 @@ class Connection(asyncio.Protocol):
         self._others.discard(self)
         self._held_bytes = 0
         self._budget.record(self, 0)
+        self._end_call()
+        shared_pacer().discard(self._take_turn)
         self._end_after(None)
         self._room.set()
         if self._task is not None:
@@ -167,6 +184,7 @@ class Connection(asyncio.Protocol):
         if self._is_refused:
             return
         self._http.receive_data(data)
+        self._input_bytes += len(data)
         if self._task is not None:
             self._served_bytes += len(data)
             self._transport.pause_reading()
@@ -175,8 +193,7 @@ class Connection(asyncio.Protocol):
         if self._is_idle:
             self._is_idle = False
             self._end_after(self._limits.head_s)
-        self._read()
-        self._charge()
+        self._read_in_turn()
 
     def pause_writing(self) -> None:
         self._room.clear()
@@ -189,10 +206,14 @@ class Connection(asyncio.Protocol):
     def _charge(self) -> None:
         """Count an unfinished request or an unread response against the node's memory budget."""
         size = len(self._body) + self._held_bytes
+        unread = 0
         if not self._room.is_set():  # the handler holds a second copy of the response
-            size += self._served_bytes + 2 * self._transport.get_write_buffer_size()
-        self._budget.record(self, size)
+            unread = 2 * self._transport.get_write_buffer_size()
+            size += self._served_bytes + unread
+        self._claim.hold(self._input_bytes + self._held_bytes + unread)
+        self._budget.record(self, 0 if self._claim.is_stranger else size)
         self._budget.enforce()
+        self._strangers.buffers.enforce()
 
     def hold(self, size: int) -> None:
         """Count the part of a response that its handler has not written yet against the budget."""
@@ -223,6 +244,24 @@ class Connection(asyncio.Protocol):
 
     # -- reading
 
+    def _read_in_turn(self) -> None:
+        """Parse the input. Strangers take turns, so that they cannot block the event loop."""
+        if self._claim.is_stranger:
+            self._resumes = self._transport.is_reading()
+            self._transport.pause_reading()
+            is_crowding = self._claim.is_crowding()
+            shared_pacer().add(self._take_turn, is_started=False, is_crowding=is_crowding)
+        else:
+            self._read()
+        self._charge()
+
+    def _take_turn(self) -> None:
+        if not self._transport.is_closing():
+            if self._resumes:
+                self._transport.resume_reading()
+            self._read()
+            self._charge()
+
     def _read(self) -> None:
         while True:
             try:
@@ -233,6 +272,8 @@ class Connection(asyncio.Protocol):
             match event:
                 case h11.Request():
                     self._head = event
+                    self._claim.present(credential := self._credential(event))
+                    self._call = self._strangers.call(self.peer, credential, self.abort)
                     self._end_after(self._limits.body_s)
                     if not self._takes(_declared(event)):
                         return
@@ -251,6 +292,15 @@ class Connection(asyncio.Protocol):
                 case _:  # more data is needed
                     self._transport.resume_reading()
                     return
+
+    def _credential(self, head: h11.Request) -> Credential:
+        tokens = (value.decode("latin-1") for name, value in head.headers if name in _TOKEN_HEADERS)
+        return token_credential(tokens) or self.certificate
+
+    def _end_call(self) -> None:
+        if self._call is not None:
+            self._call.close()
+            self._call = None
 
     def _go_on_behind(self, error: h11.RemoteProtocolError) -> None:
         """Skip empty lines before a request (RFC 9112, 2.2); reject any other protocol error."""
@@ -362,16 +412,18 @@ class Connection(asyncio.Protocol):
 
     def _go_on(self) -> None:
         self._task = None
+        self._end_call()
         is_over = self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE
         if is_over or self._is_last:
             self._close()
             return
         self._http.start_next_cycle()
-        self._is_idle = self._http.trailing_data == (b"", False)
+        rest, is_at_end = self._http.trailing_data
+        self._is_idle, self._input_bytes = not (rest or is_at_end), len(rest)
+        self._claim.hold(len(rest))
         self._end_after(self._limits.idle_s if self._is_idle else self._limits.head_s)
         if not self._is_idle:
-            self._read()
-            self._charge()
+            self._read_in_turn()
 
     def _close(self) -> None:
         """Close the connection after the buffered data has been sent."""

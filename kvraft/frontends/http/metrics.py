@@ -16,6 +16,7 @@ from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.net.client_listener import ClientListener
+from kvraft.problems import Code
 from kvraft.replica.contention import Histogram
 
 if TYPE_CHECKING:
@@ -69,6 +70,7 @@ class NodeSample:
         self.gatekeeper = services.gatekeeper
         self.host, self.buffers = services.host_status, services.buffers
         self.backlog = services.backlog.counts()
+        self.uses, self.allowances = services.capacity.uses(), services.strangers.allowances
         self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
 
     @property
@@ -276,8 +278,9 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         Metric(
             "warnings",
             GAUGE,
-            "Number of warnings that `kvraft status` shows for the node.",
-            lambda seen: len(seen.status.problems),
+            "Number of warnings that `kvraft status` shows for the node, except STRANGERS_LIMITED, "
+            "which needs no operator.",
+            lambda seen: sum(it.code is not Code.STRANGERS_LIMITED for it in seen.status.problems),
             alerts=True,
         ),
         Metric(
@@ -605,6 +608,33 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "Maximum memory for the write results that are stored to deduplicate retries.",
             lambda seen: seen.node.limits.outcome_bytes,
             alerts=True,
+        ),
+    ),
+    "Limits": (
+        Metric(
+            "resource_used",
+            GAUGE,
+            "Use of each `resource` that has a limit. The `scope` is node, cluster, or strangers "
+            "for the allowances of callers without a valid credential.",
+            lambda seen: {(use.scope.value, use.resource): use.used for use in seen.uses},
+            ("scope", "resource"),
+            alerts=True,
+        ),
+        Metric(
+            "resource_limit",
+            GAUGE,
+            "Limit of each `resource`, at which requests are rejected or strangers are evicted.",
+            lambda seen: {(use.scope.value, use.resource): use.limit for use in seen.uses},
+            ("scope", "resource"),
+            alerts=True,
+        ),
+        Metric(
+            "stranger_evictions_total",
+            COUNTER,
+            "Connections and calls without a valid credential that the node ended to make room, "
+            "by the `resource` that was full.",
+            lambda seen: {(name,): each.evictions for name, each in seen.allowances.items()},
+            ("resource",),
         ),
     ),
     "Locks and watches": (

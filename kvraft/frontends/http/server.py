@@ -212,11 +212,11 @@ class HttpServer:
     def connection(self) -> Connection:
         """Create the protocol of a new connection that may use all routes."""
         answer = partial(self._answer, self._serve)
-        return Connection(answer, _refusal, self._connections, self._limits, self._services.buffers)
+        return Connection(answer, _refusal, self._connections, self._limits, self._services)
 
     def _monitoring_connection(self) -> Connection:
         answer = partial(self._answer, self._serve_monitoring)
-        return Connection(answer, _refusal, self._monitoring, self._limits, self._services.buffers)
+        return Connection(answer, _refusal, self._monitoring, self._limits, self._services)
 
     async def start(self, host: str, port: int, tls: Certificates | None = None) -> str:
         """Start listening and return the address with the actual port, or raise BindError."""
@@ -235,11 +235,18 @@ class HttpServer:
     ) -> str:
         limit, handshake_s = self._limits.connections, self._limits.handshake_s
         listener = ClientListener(
-            use, connect, limit=limit, handshake_s=handshake_s, tls=tls, alpn=("http/1.1",)
+            use,
+            connect,
+            limit=limit,
+            handshake_s=handshake_s,
+            tls=tls,
+            alpn=("http/1.1",),
+            admission=self._services.strangers.listener(use.lower(), limit),
         )
         address = await listener.open(*at)
         self._listeners.append(listener)
         self.report(use.lower(), listener)
+        self._services.capacity.add(lambda: {f"{use.lower()}_connections": listener.usage()})
         return address
 
     def report(self, name: str, listener: ClientListener) -> None:

@@ -35,6 +35,11 @@ def full(name: str, limit: str) -> dict[str, str]:
     return gauge(name, 91) | gauge(limit, 100)
 
 
+def used(scope: str, resource: str) -> dict[str, str]:
+    labels = f',scope="{scope}",resource="{resource}"'
+    return gauge("resource_used", 91, labels) | gauge("resource_limit", 100, labels)
+
+
 def told(name: str, values: dict[str, float], labels: str = "") -> dict[str, str]:
     """Return a gauge as several nodes tell it."""
     return {
@@ -207,6 +212,7 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "22m",
     ),
     "KvraftDiskLow": (gauge("disk_free_bytes", 1 << 29), "4m", "6m"),
+    "KvraftNearLimit": (used("node", "streams"), "4m", "6m"),
     "KvraftLeasesNearLimit": (full("leases", "leases_limit"), "4m", "6m"),
     "KvraftSessionsNearLimit": (full("sessions", "sessions_limit"), "4m", "6m"),
     "KvraftStoredOutcomesNearLimit": (
@@ -280,6 +286,10 @@ QUIET: dict[str, dict[str, str]] = {
     "a cluster that was never closed": QUORUM | gauge("access_mode", 0, ',mode="on"'),
     "a closed cluster with a replaced disk": told("quorum_reachable", {"a": 1, "b": 1})
     | told("access_mode", {"a": 1, "b": 0}, ',mode="on"'),
+    "strangers fill their allowance, and guess passwords": used("strangers", "calls")
+    | {
+        'kvraft_requests_total{job="kv",method="AccessService/Login",reason="OVERLOAD"}': "0+99x180"
+    },
     "refusals in a dry run": {
         'kvraft_access_refusals_total{job="kv",instance="a",mode="dry_run"}': "0+120x180"
     },

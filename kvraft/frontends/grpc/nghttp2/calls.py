@@ -3,12 +3,17 @@
 import asyncio
 import logging
 from collections import deque
-from typing import Any, Final, NamedTuple, Self
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Self
 
+from kvraft.api.capacity import Usage
 from kvraft.api.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.errors import CallError, StatusCode
 from kvraft.api.long_responses import EncodedResponse
 from kvraft.api.services import Method, Services
+from kvraft.api.strangers import Claim
 from kvraft.api.unary import DataCall
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
@@ -30,7 +35,13 @@ from kvraft.frontends.grpc.status import (
     status_for,
     unexpected,
 )
-from kvraft.frontends.metadata import CLUSTER_KEY, TOKEN_KEYS, Metadata, context_of
+from kvraft.frontends.metadata import (
+    CLUSTER_KEY,
+    TOKEN_KEYS,
+    Metadata,
+    context_of,
+    token_credential,
+)
 
 logger = logging.getLogger("kvraft")
 
@@ -53,11 +64,20 @@ _GRPC: Final = b"application/grpc"
 _SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
-class Client(NamedTuple):
+@dataclass(slots=True)
+class Client:
     """The other end of a connection."""
 
     address: str
     certificate: Credential
+    claim: Claim
+    """The connection's claim. Any valid credential on the connection makes it a user's."""
+    trusted: Metadata | None = None
+    """The metadata of a recent call that was not a stranger's. Equal calls are not judged again."""
+
+    def credential(self, metadata: Metadata) -> Credential:
+        tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)
+        return token_credential(tokens) or self.certificate
 
 
 class Router:
@@ -66,14 +86,15 @@ class Router:
     def __init__(self, services: Services, scheduler: Scheduler) -> None:
         self.services, self.scheduler = services, scheduler
         self.loop = asyncio.get_running_loop()
-        self.starter = Starter()
+        self.starter, self._strangers = Starter(), services.strangers
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
         """Number of admitted streams on all connections. The connections keep the count."""
         self._stream_limit = services.limits.all_calls()
         limits = services.limits
-        self._unreserved_streams = max(limits.all_calls() - limits.reserved_calls, limits.streams)
-        self._unreserved_calls = max(limits.calls - limits.reserved_calls, limits.streams)
+        self._unreserved_streams = limits.unreserved(limits.all_calls())
+        self._unreserved_calls = limits.unreserved(limits.calls)
+        services.capacity.add(self._usage)
         own, etcd = MessageLimits.of(limits, is_etcd=False), MessageLimits.of(limits, is_etcd=True)
         self.own_rules = Rules(own, DEADLINE_EXCEEDED, 0.0, CANCEL)
         self._etcd_rules = Rules(etcd, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
@@ -86,8 +107,14 @@ class Router:
 
     def is_at_reserve(self) -> bool:
         """Return whether the node has reached its limit on calls, apart from the reserve."""
-        calls = self.services.unary_calls.count + len(self.starter.waiting)
-        return self.open_streams > self._unreserved_streams or calls >= self._unreserved_calls
+        exempt = self._strangers.calls.used
+        calls = self.services.unary_calls.count + len(self.starter.waiting) - exempt
+        streams = self.open_streams - exempt
+        return streams > self._unreserved_streams or calls >= self._unreserved_calls
+
+    def _usage(self) -> Usage:
+        streams = max(self.open_streams - self._strangers.calls.used, 0)
+        return {"grpc_calls": (streams, self._unreserved_streams)}
 
     def route(self, stream: Stream, headers: Headers, caller: Client, received_at: float) -> None:
         """Give a new stream its call, or end the stream with an error."""
@@ -100,23 +127,58 @@ class Router:
             if unit and digits.isdigit() and len(digits) <= 18:
                 stream.deadline = received_at + int(digits) * unit
         method = self._methods.get(fields.get(b":path", b""))
-        is_full = self.open_streams > self._stream_limit
+        is_full = self.open_streams - self._strangers.calls.used > self._stream_limit
         if is_full or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
             return
         if method.is_etcd:
             stream.rules = self._etcd_rules
-        metadata: Metadata = ()
         if not (keys := self._metadata_keys[method]).isdisjoint(fields):
-            metadata = [(k.decode(), value.decode("latin-1")) for k, value in headers if k in keys]
-            if (size := sum(len(value) + 200 for _, value in metadata)) > STREAM_BYTES:
-                stream.retain(size)
+            _keep_metadata(stream, headers, keys)
+        if stream.metadata != caller.trusted:
+            self._judge(stream, caller)
         if method.data is not None:
-            stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller, metadata)
+            stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
             return
-        stream.call = call = _TaskCall(self, stream, method, caller, metadata)
+        stream.call = call = _TaskCall(self, stream, method, caller)
         if method.streams_requests:
             call.start(call)
+
+    def review(self, streams: Iterable[Stream], caller: Client) -> None:
+        """Give a connection's open calls their claims, because their credentials can end."""
+        caller.trusted = None
+        if not self._strangers.are_refused:
+            return
+        for stream in streams:
+            if stream.claim is None:
+                credential = stream.credential or caller.credential(stream.metadata)
+                stream.claim = self._claim(stream, caller, credential)
+            if caller.claim.is_stranger and not stream.claim.is_stranger:
+                caller.claim.present(stream.claim.credential)
+
+    def _judge(self, stream: Stream, caller: Client) -> None:
+        strangers, credential = self._strangers, caller.credential(stream.metadata)
+        if credential.proofs and not strangers.is_valid(caller.claim.credential):
+            caller.claim.present(credential)
+        if strangers.includes(credential):
+            stream.claim = self._claim(stream, caller, credential)
+        else:
+            caller.trusted = stream.metadata
+
+    def _claim(self, stream: Stream, caller: Client, credential: Credential) -> Claim:
+        claim = self._strangers.call(caller.address, credential, partial(self._evict, stream))
+        claim.add(stream.retained + stream.unsent)
+        return claim
+
+    def _evict(self, stream: Stream) -> None:
+        error = self._strangers.error
+        stream.interrupt(stream.call.eviction_status(error) if stream.call else TOO_MANY_CALLS)
+
+
+def _keep_metadata(stream: Stream, headers: Headers, keys: set[bytes]) -> None:
+    stream.metadata = kept = [(k.decode(), v.decode("latin-1")) for k, v in headers if k in keys]
+    if (size := sum(len(value) + 200 for _, value in kept)) > STREAM_BYTES:
+        stream.retain(size)
 
 
 def _unreadable(fields: dict[bytes, bytes]) -> Status | None:
@@ -138,33 +200,31 @@ class _Call:
         "_caller",
         "_has_request",
         "_is_started",
-        "_metadata",
         "_method",
         "_router",
         "_stream",
     )
 
-    def __init__(
-        self, router: Router, stream: Stream, method: Method, caller: Client, metadata: Metadata
-    ) -> None:
+    def __init__(self, router: Router, stream: Stream, method: Method, caller: Client) -> None:
         self._router, self._stream, self._method = router, stream, method
-        self._caller, self._metadata = caller, metadata
+        self._caller = caller
         self._has_request = self._is_started = False
 
     def on_request_end(self) -> None:
         if not (self._has_request or self._is_started):
             self._stream.end(NO_MESSAGE)
 
-    def eviction_status(self) -> Status:
-        services = self._router.services
+    def eviction_status(self, error: Callable[[Outcome], CallError]) -> Status:
         outcome = Outcome.UNKNOWN if self._is_started else Outcome.NOT_APPLIED
-        return status_for(services, self._method, services.buffers.error(outcome))
+        return status_for(self._router.services, self._method, error(outcome))
 
     def _context(self) -> RequestContext:
         router, deadline = self._router, self._stream.deadline
         timeout = None if deadline is None else deadline - router.loop.time()
-        services, (address, certificate) = router.services, self._caller
-        return context_of(services, self._method, address, self._metadata, timeout, certificate)
+        caller, metadata = self._caller, self._stream.metadata
+        return context_of(
+            router.services, self._method, caller.address, metadata, timeout, caller.certificate
+        )
 
     def _status_of(self, error: Exception) -> Status:
         if isinstance(error, CallError | StatusError):
@@ -291,12 +351,14 @@ class _TaskCall(_Call):
         method, stream, pace = self._method, self._stream, self._router.scheduler.pace
         try:
             context = self._context()
+            stream.credential = context.credential
             if method.streams_responses:
                 if context.cluster is not None:
                     stream.send_headers(((CLUSTER_KEY, context.cluster),))
-                await pace(method.handler(request, context, self._send))
+                await pace(method.handler(request, context, self._send), stream.is_crowding)
             else:
-                stream.write(method.encode(await pace(method.handler(request, context))))
+                handling = pace(method.handler(request, context), stream.is_crowding)
+                stream.write(method.encode(await handling))
         except Exception as error:  # noqa: BLE001
             self._task = None
             if method.streams_requests:

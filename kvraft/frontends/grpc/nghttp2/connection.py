@@ -134,7 +134,9 @@ class Connection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(0)
         address = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
-        self._caller = Client(address, certificate_of(transport))
+        claim = self._router.services.strangers.claim_of(transport)
+        claim.present(certificate := certificate_of(transport))
+        self._caller = Client(address, certificate, claim)
         self._connections.add(self)
         self.flush_soon()
 
@@ -172,6 +174,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_full = False
         self._heard_at, self._pinged_at = self._loop.time(), None
         self.budget.record(self, 0)
+        self._caller.claim.hold(0)
         if not self._backlog:
             self._transport.resume_reading()
         self.flush_soon()
@@ -181,7 +184,8 @@ class Connection(asyncio.BufferedProtocol):
     def _postpone(self, data: memoryview) -> None:
         if not self._backlog:
             self._transport.pause_reading()
-            self._scheduler.read_soon(self, is_heavy=len(data) >= SLICE_BYTES)
+            is_heavy = len(data) >= SLICE_BYTES or self._caller.claim.is_crowding()
+            self._scheduler.read_soon(self, is_heavy=is_heavy)
         self._backlog += data
 
     def read_backlog(self) -> None:
@@ -406,8 +410,11 @@ class Connection(asyncio.BufferedProtocol):
             # While the socket is full, even the streams that have ended cannot be closed.
             waiting = self._streams if self._is_full else self._postponed
             size = self._transport.get_write_buffer_size() + self._postponed_bytes
-            self.budget.resize(self, size + STREAM_BYTES * len(waiting))
-            self._is_charged = bool(waiting or size)
+            size += STREAM_BYTES * len(waiting)
+            claim = self._caller.claim
+            claim.hold(size)
+            self.budget.resize(self, 0 if claim.is_stranger else size)
+            self._is_charged = bool(size)
 
     # -- Keepalive and closing
 
@@ -427,6 +434,7 @@ class Connection(asyncio.BufferedProtocol):
         streams = () if self._is_closed else self._streams.values()
         for stream in [each for each in streams if each.deadline and each.expires_at() < now]:
             stream.expire()
+        self._router.review(streams, self._caller)
         if self.engine.is_running_out_of_window():
             self.retire()
 
@@ -462,6 +470,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def _close_when_received(self) -> None:
         """Wait for the last responses to arrive. Input after the close would discard them."""
+        if self._transport.is_closing():
+            return
         sock = self._transport.get_extra_info("socket")
         if self._is_full or platforms.has_unacknowledged_data(sock):
             self._after(ROUND_TRIP_S, self._close_when_received)

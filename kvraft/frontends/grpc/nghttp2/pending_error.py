@@ -41,7 +41,8 @@ class PendingError:
 
     read_bytes = respond
 
-    def eviction_status(self) -> Status:
+    def eviction_status(self, error: object) -> Status:
+        del error
         return self._status
 
     def close(self) -> None:

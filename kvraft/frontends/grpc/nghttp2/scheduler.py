@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from itertools import islice
 from time import monotonic
 from types import coroutine
@@ -99,10 +99,13 @@ class Scheduler:
     # -- Handlers
 
     @coroutine
-    def pace(self, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def pace(
+        self, handler: Coroutine[Any, Any, T], is_crowding: Callable[[], bool] = bool
+    ) -> Generator[Any, None, T]:
         """Await a handler, but resume it only while the handlers have time left in their slice.
 
-        One event can wake thousands of handlers: a read barrier, a write, or a disconnect.
+        One event can wake thousands of handlers: a read barrier, a write, or a disconnect. A
+        handler counts as heavy while `is_crowding` returns True.
         """
         recent_s = 0.0
         error: BaseException | None = None
@@ -110,7 +113,8 @@ class Scheduler:
             while True:
                 try:
                     if self._handlers_s >= self._slice_s or any(self._waiting):
-                        yield from self._turn(is_heavy=recent_s >= HEAVY_STEP_S).__await__()
+                        is_heavy = recent_s >= HEAVY_STEP_S or is_crowding()
+                        yield from self._turn(is_heavy=is_heavy).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue

@@ -2,12 +2,16 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote
 
 from kvraft.api.buffers import BufferBudget
+from kvraft.api.context import Credential
+from kvraft.api.errors import CallError
+from kvraft.api.strangers import Claim
+from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
     ENDS_INSIDE_MESSAGE,
@@ -56,8 +60,8 @@ class Call(Protocol):
     def read_bytes(self) -> int | None:
         """Return the request's size if the call is a read, whose response can be built later."""
 
-    def eviction_status(self) -> Status:
-        """Return the status with which the call fails if the node needs its memory."""
+    def eviction_status(self, error: Callable[[Outcome], CallError]) -> Status:
+        """Return the status with which the call fails if the node needs its room."""
 
     def close(self) -> None:
         """Stop the call, because its stream has ended."""
@@ -97,6 +101,8 @@ class Stream:
         "_room",
         "_unacknowledged",
         "call",
+        "claim",
+        "credential",
         "deadline",
         "has_ended",
         "has_headers",
@@ -105,6 +111,7 @@ class Stream:
         "is_large",
         "is_request_complete",
         "is_unary",
+        "metadata",
         "retained",
         "rules",
         "unsent",
@@ -113,6 +120,11 @@ class Stream:
     def __init__(self, link: Link, stream_id: int) -> None:
         self._link, self.id, self.rules = link, stream_id, link.rules
         self.call: Call | None = None
+        self.metadata: Metadata = ()
+        self.credential: Credential | None = None
+        """The credential of a running task, which can outlast the lifetime of its login."""
+        self.claim: Claim | None = None
+        """Set for the call of a stranger, and for a call that lasts while access control is on."""
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
         self.unsent = self._largest = self.retained = self._unacknowledged = 0
@@ -136,6 +148,8 @@ class Stream:
             self._link.engine.acknowledge(self.id, size)
         if call is None:
             return
+        if self.claim is not None:
+            self.claim.add(size)
         if self._partial is None and size >= 5 and _PREFIX.unpack_from(data) == (0, size - 5):
             call.on_message(data[5:])
         elif data:
@@ -292,19 +306,27 @@ class Stream:
     def expire(self) -> None:
         """End the call because its deadline has passed."""
         self.deadline = None
+        self.interrupt(self.rules.expired)
+
+    def interrupt(self, status: Status) -> None:
+        """End the call with a status, or with a reset if the status would have to wait."""
         if self.is_blocked():
             self._link.engine.reset(self.id, self.rules.reset_code)
             self._link.flush_soon()
             self._stop_call()
         else:
-            self.end(self.rules.expired)
+            self.end(status)
 
     def evict(self) -> None:
         if self.call is None or self.is_blocked():
             self.close()
             self._link.discard_output(self)
         else:
-            self.end(self.call.eviction_status())
+            self.end(self.call.eviction_status(self._link.budget.error))
+
+    def is_crowding(self) -> bool:
+        """Return whether the caller is one of many strangers at its address."""
+        return self.claim is not None and self.claim.is_crowding()
 
     def is_blocked(self) -> bool:
         """Return whether a status would have to wait until the client reads."""
@@ -317,6 +339,9 @@ class Stream:
             self._stop_call()
         if self.unsent:
             self._set_unsent(0)
+        if self.claim is not None:
+            self.claim.close()
+            self.claim = None
 
     def _stop_call(self) -> None:
         call, self.call, self.has_ended = self.call, None, True
@@ -332,6 +357,8 @@ class Stream:
         before, self.unsent = self.unsent, unsent
         if not unsent:
             self._largest = 0
+        if self.claim is not None and unsent > before:
+            self.claim.add(unsent - before)
         self._link.note_unsent(self, before)
         self._record()
 
