@@ -144,8 +144,8 @@ def remove_expired_tokens(access: Access, entry: EntryFacts) -> bool:
         if token.is_expired(entry.unix_ms):
             access.put_user(_without(access.users[holder.user], {token_id}))
             has_removed = True
-        else:  # a wall clock was wrong, or is wrong now
-            deadlines.put(token_id, _after(now_ms, token.expires_unix_ms - entry.unix_ms))
+        else:  # a wall clock was wrong, or is wrong now, so check again after the same time
+            deadlines.put(token_id, now_ms)
     if has_removed:
         access.end_change()
     return has_removed

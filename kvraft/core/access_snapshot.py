@@ -25,6 +25,7 @@ from kvraft.core.layouts import (
 from kvraft.core.logins import Login
 from kvraft.core.prefixes import prefix_end
 from kvraft.core.quotas import Quota
+from kvraft.core.versions import LIFE_CYCLES_SINCE
 
 ACCESS_HEAD = Struct("<B2q2I")  # mode, revision, next ID, number of roles, number of users
 _PAIR = Struct("<2q")  # a token's ID and deadline, or a user's ID and lease quota
@@ -71,13 +72,15 @@ def encode_removed_user(user: tuple[int, str]) -> bytes:
 class LoadedAccess:
     """Loads the roles and then the users, each in the order of their names."""
 
-    def __init__(self, head: Reader) -> None:
+    def __init__(self, head: Reader, version: int) -> None:
         mode, revision, next_id, self.role_count, self.user_count = head.unpack(ACCESS_HEAD)
         head.finish()
         if mode not in set(Mode) or revision < 0 or next_id <= (0 if revision else 1):
             raise CodecError("corrupt snapshot: the access mode or its counters are out of range")
-        if not revision and (mode != Mode.OFF or self.role_count or self.user_count):
-            raise CodecError("corrupt snapshot: access control is in use, but has no revision")
+        # A restored cluster can have a counter of IDs without ever having used access control.
+        is_unused = mode == Mode.OFF and not self.role_count and not self.user_count
+        if not revision and not (is_unused and version >= LIFE_CYCLES_SINCE):
+            raise CodecError("corrupt snapshot: the access state has no revision")
         self.access = Access(Mode(mode), revision, next_id)
         self._ids: set[int] = set()
 

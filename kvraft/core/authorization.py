@@ -11,7 +11,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | `Confirm`, `Release`, a repeated `Acquire` | LOCK on the request's names, and to be its owner |
 | `LeaseGrant`, `EtcdLeaseGrant`, `SessionOpen` | any valid caller, who becomes the owner |
 | `LoginCommand` | any valid caller |
-| attaching a key or lock to a lease | to be its owner, or else the rights to renew it |
+| attaching a key or lock to a lease | to be its owner, or else the rights to revoke it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
 | `Compact`, `Configure`, `HashMarker`, `Upgrade` | OPERATE |
 | `AccessCommand`, invariants, guards, limits | ADMIN |

@@ -454,7 +454,7 @@ class StateLoader:
         history = yield from self._history(LoadedHistory(counters, keyspace, recent))
         locks = yield from self._lock_requests(LoadedLockRequests(counters, leases.leases))
         guards = yield from self._guards()
-        access = yield from self._access()
+        access = yield from self._access(version)
         sessions, requests = deduplication.sessions, locks.lock_requests
         has_life_cycles = version >= LIFE_CYCLES_SINCE
         may_be_owned = leases.leases.get if has_life_cycles else leases.leases.granted
@@ -652,10 +652,10 @@ class StateLoader:
             guards.append(guard)
         return guards
 
-    def _access(self) -> Generator[int, None, Access]:
+    def _access(self, version: int) -> Generator[int, None, Access]:
         if (yield from self._peek())[0] != Section.ACCESS:
             return Access()
-        loaded = LoadedAccess((yield from self._section(Section.ACCESS)))
+        loaded = LoadedAccess((yield from self._section(Section.ACCESS)), version)
         for _ in range(loaded.role_count):
             loaded.load_role((yield from self._item("role")))
         for _ in range(loaded.user_count):

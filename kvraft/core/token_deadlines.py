@@ -17,7 +17,9 @@ class TokenDeadlines:
 
     def __init__(self) -> None:
         self.table: Table[int, int] = Table()
-        """The deadline of each token that expires, by token ID."""
+        """The deadline of each token that expires, by token ID. If the wall clock still accepts a
+        token that is due for removal, its deadline moves to the time of that check.
+        """
         self.next_removal_ms: int | None = None
         """The cluster time at which the first token has been kept long enough."""
         self._due = SortedList()

@@ -89,11 +89,10 @@ class Accounts(Callers):
         due = sorted((at, it) for it, at in self.token_deadlines.items() if at <= kept_since)
         removed = []
         for _, token_id in due[: limits.REMOVED_TOKENS_PER_ENTRY]:
-            left_ms = self.access.proofs()[token_id].expires_unix_ms - self.unix_ms
-            if left_ms > 0:
-                self.token_deadlines[token_id] = self.now_ms + left_ms
-            else:
+            if self.access.proofs()[token_id].is_expired(self.unix_ms):
                 removed.append(token_id)
+            else:
+                self.token_deadlines[token_id] = self.now_ms
         if removed:
             self.install(replace(self.access.without(removed), revision=self.access.revision + 1))
 

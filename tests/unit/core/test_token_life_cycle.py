@@ -100,8 +100,8 @@ def test_a_wall_clock_far_in_the_future_destroys_no_token(machine):
 
 
 def test_a_token_is_kept_while_the_wall_clock_accepts_it(machine):
-    after(machine, 0, token("a", HOUR_MS), skew_ms=YEAR_MS)
-    after(machine, machine.next_deadline_ms(), token("b"))
+    after(machine, 0, token("a", HOUR_MS))
+    after(machine, machine.next_deadline_ms(), token("b"), skew_ms=-YEAR_MS)
     assert labels(machine) == ["a", "b"]
     after(machine, machine.next_deadline_ms())
     assert (labels(machine), machine.next_deadline_ms()) == (["b"], None)
