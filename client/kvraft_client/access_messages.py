@@ -11,6 +11,7 @@ MODES: Mapping[int, Mode] = {
     access_pb2.ACCESS_MODE_DRY_RUN: "dry-run",
     access_pb2.ACCESS_MODE_ON: "on",
 }
+_BACKUP = Grant("backup")
 Grants = Grant | str | Iterable[Grant | str]
 """One grant or several, each as a `Grant` or in the text form of `Grant.parse`."""
 Names = str | Iterable[str]
@@ -46,8 +47,12 @@ def grant_from(message: access_pb2.AccessGrant) -> Grant:
     return Grant.of_prefix(verb, message.prefix)
 
 
+def grants_from(message: access_pb2.AccessRole | access_pb2.WhoAmIResponse) -> tuple[Grant, ...]:
+    return (*map(grant_from, message.grants), *([_BACKUP] if message.backup else []))
+
+
 def role_from(message: access_pb2.AccessRole) -> Role:
-    return Role(message.name, tuple(map(grant_from, message.grants)), message.built_in)
+    return Role(message.name, grants_from(message), message.built_in)
 
 
 def time_from(unix_ms: int) -> datetime | None:
@@ -74,6 +79,7 @@ def user_from(message: access_pb2.User) -> User:
 
 def refusal_from(node: str, message: access_pb2.AccessRefusal) -> Refusal:
     missing = grant_from(message.missing) if message.HasField("missing") else None
+    missing = _BACKUP if message.missing_backup else missing
     user = message.user or None
     return Refusal(node, user, message.address, message.message, missing, message.count)
 

@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 
 from kvraft.api.access_messages import (
     grant_message,
+    grant_messages,
     grant_of,
     grants_of,
     quota_message,
@@ -19,7 +20,7 @@ from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error, invalid, require
 from kvraft.api.logins import Logins
-from kvraft.api.needs import ANY_USER
+from kvraft.api.needs import ANY_USER, BACKUP
 from kvraft.api.requests import identity_of, no_choice
 from kvraft.core.access import BUILT_IN_ROLES, Access, User
 from kvraft.core.access_commands import (
@@ -111,7 +112,8 @@ class AccessService:
         response.user = caller.user
         response.roles.extend(roles)
         grants = dict.fromkeys(grant for role in roles for grant in access.grants_of(role))
-        response.grants.extend(map(grant_message, grants))
+        response.grants.extend(grant_messages(grants))
+        response.backup = BACKUP in grants
         if user is not None and any(it.credential_id == caller.credential for it in user.tokens):
             response.token_id = caller.credential
         return response
@@ -250,16 +252,23 @@ class AccessService:
         await self._gateway.view(context, lambda _: None)
         response = pb.SetAccessModeResponse()
         command = _identified(request, SetAccess(mode))
-        self._write(response, await self.calls.submit(context, command))
+        self._write(response, answer := await self.calls.submit(context, command))
         if mode is Mode.ON:
-            response.pending_members.extend(await self._unconfirmed(context))
+            assert isinstance(answer, Answer), "`_write` raises every other outcome"
+            response.pending_members.extend(await self._unconfirmed(context, answer.index))
         return response
 
-    async def _unconfirmed(self, context: RequestContext) -> list[str]:
-        """Wait briefly for all members to enforce the mode ON, and return those that do not."""
+    async def _unconfirmed(self, context: RequestContext, index: int) -> list[str]:
+        """Wait briefly for all members to enforce the switch at `index`, and return the others."""
         node = self._node
+
+        def unconfirmed() -> list[str]:
+            if node.machine.index < index:  # a follower can answer before it has applied the entry
+                return sorted({node.name, *(peer.name for peer in node.status().peers)})
+            return node.unconfirmed_members()
+
         until = min(node.now() + CONFIRMATION_S, context.deadline(self.calls.limits))
-        while (pending := node.unconfirmed_members()) and node.now() < until:  # noqa: ASYNC110 - confirmations have no event
+        while (pending := unconfirmed()) and node.now() < until:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(CONFIRMATION_POLL_S)
         return pending
 
@@ -300,7 +309,7 @@ class AccessService:
         listed, dropped = self._keeper.refusals.listed()
         response = self._with_header(pb.ListRefusalsResponse(dropped=dropped))
         for each in listed:
-            refusal = each.latest
+            refusal, missing = each.latest, each.latest.missing
             if response.ByteSize() > 8 * PAGE_BYTES:  # the keys of a refusal can be long
                 response.dropped += each.count
                 continue
@@ -308,7 +317,8 @@ class AccessService:
                 user=refusal.user,
                 address=refusal.address,
                 message=refusal.message,
-                missing=None if refusal.missing is None else grant_message(refusal.missing),
+                missing=None if missing is None or missing == BACKUP else grant_message(missing),
+                missing_backup=missing == BACKUP,
                 count=each.count,
             )
         return response

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from kvraft.api.errors import invalid, require
+from kvraft.api.needs import BACKUP
 from kvraft.api.requests import no_choice
 from kvraft.core.access import BUILT_IN_ROLES, Credential, User
 from kvraft.core.access_commands import Grant, Verb
@@ -55,9 +56,19 @@ def grant_message(grant: Grant) -> access_pb2.AccessGrant:
     return message
 
 
-def role_message(name: str, grants: Iterable[Grant]) -> access_pb2.AccessRole:
+def grant_messages(grants: Iterable[Grant]) -> list[access_pb2.AccessGrant]:
+    """Convert grants for a response. BACKUP is left out, because a client of release 0.4 raises an
+    error for an unknown verb. Responses have a flag for it instead.
+    """
+    return [grant_message(each) for each in grants if each != BACKUP]
+
+
+def role_message(name: str, grants: Sequence[Grant]) -> access_pb2.AccessRole:
     return access_pb2.AccessRole(
-        name=name, grants=map(grant_message, grants), built_in=name in BUILT_IN_ROLES
+        name=name,
+        grants=grant_messages(grants),
+        built_in=name in BUILT_IN_ROLES,
+        backup=BACKUP in grants,
     )
 
 

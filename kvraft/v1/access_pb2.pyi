@@ -50,14 +50,16 @@ class AccessGrant(_message.Message):
     def __init__(self, verb: _Optional[_Union[Verb, str]] = ..., key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[_kv_messages_pb2.KeyRange, _Mapping]] = ...) -> None: ...
 
 class AccessRole(_message.Message):
-    __slots__ = ("name", "grants", "built_in")
+    __slots__ = ("name", "grants", "built_in", "backup")
     NAME_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
     BUILT_IN_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
     name: str
     grants: _containers.RepeatedCompositeFieldContainer[AccessGrant]
     built_in: bool
-    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., built_in: bool = ...) -> None: ...
+    backup: bool
+    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., built_in: bool = ..., backup: bool = ...) -> None: ...
 
 class User(_message.Message):
     __slots__ = ("name", "enabled", "roles", "certificate_names", "has_password", "tokens", "common_names", "lease_quota")
@@ -134,7 +136,7 @@ class WhoAmIRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class WhoAmIResponse(_message.Message):
-    __slots__ = ("header", "mode", "user", "roles", "grants", "token_id", "cluster_version")
+    __slots__ = ("header", "mode", "user", "roles", "grants", "token_id", "cluster_version", "backup")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
@@ -142,6 +144,7 @@ class WhoAmIResponse(_message.Message):
     GRANTS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     mode: AccessMode
     user: str
@@ -149,7 +152,8 @@ class WhoAmIResponse(_message.Message):
     grants: _containers.RepeatedCompositeFieldContainer[AccessGrant]
     token_id: int
     cluster_version: int
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ..., cluster_version: _Optional[int] = ...) -> None: ...
+    backup: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ..., cluster_version: _Optional[int] = ..., backup: bool = ...) -> None: ...
 
 class AddUserRequest(_message.Message):
     __slots__ = ("name", "roles", "certificate_names", "identity")
@@ -422,18 +426,20 @@ class ListRefusalsResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., refusals: _Optional[_Iterable[_Union[AccessRefusal, _Mapping]]] = ..., dropped: _Optional[int] = ...) -> None: ...
 
 class AccessRefusal(_message.Message):
-    __slots__ = ("user", "address", "message", "missing", "count")
+    __slots__ = ("user", "address", "message", "missing", "count", "missing_backup")
     USER_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    MISSING_BACKUP_FIELD_NUMBER: _ClassVar[int]
     user: str
     address: str
     message: str
     missing: AccessGrant
     count: int
-    def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., message: _Optional[str] = ..., missing: _Optional[_Union[AccessGrant, _Mapping]] = ..., count: _Optional[int] = ...) -> None: ...
+    missing_backup: bool
+    def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., message: _Optional[str] = ..., missing: _Optional[_Union[AccessGrant, _Mapping]] = ..., count: _Optional[int] = ..., missing_backup: bool = ...) -> None: ...
 
 class CheckAccessRequest(_message.Message):
     __slots__ = ("user", "right")

@@ -29,7 +29,8 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/security.md").read_text()
 BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE, re.MULTILINE | re.DOTALL)
-USERS, DRY_RUN, ON, NODES, REVOKE, RANDOM, RECOVER, QUOTAS = BLOCKS
+INTEGRATIONS, BACKUPS, USERS, DRY_RUN, ON, NODES, NEVER_OPEN, *_LATER = BLOCKS
+ROTATE, DISABLE, LEASES, QUOTAS, RANDOM, RECOVER = _LATER
 TIMEOUT_S = 60.0
 
 
@@ -173,11 +174,15 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     shell.run(USERS)
     assert shell.run(DRY_RUN)[-1] == "allowed by role billing: read price/*\n"
     assert shell.run(ON)[-1] == "mode: on\nusers: 2\nadmins: alice\n"
-    shell.run(NODES + QUOTAS)
+    shell.run(NODES + QUOTAS + INTEGRATIONS + BACKUPS)
+    assert (tmp_path / "nightly.backup").stat().st_size
     with shell.client("billing.token") as kv:
         kv.put("item/1", "1")
+        lease_id = kv.leases.grant(600).lease_id
+        assert " billing " in shell.run(ROTATE)[1]
+        assert kv.access.whoami().token_id != 4
     assert_the_rollout_script_sees_all_voters(cluster, (tmp_path / "status.token").read_text())
-    assert " billing " in shell.run(REVOKE)[0]
+    assert f"{lease_id} " in shell.run(DISABLE + LEASES)[1]
 
     (tmp_path / "alice.token").unlink()
     shell.run(RANDOM)
@@ -208,6 +213,35 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     for file in tmp_path.rglob("*"):
         if file.is_file() and file.suffix != ".token":
             assert not [each for each in secrets if each in file.read_bytes()], file
+
+
+def test_the_security_page_closes_a_cluster_that_was_never_open(cluster, tmp_path):
+    shell = Shell(cluster, tmp_path)
+    shell.run(RANDOM)
+    local_cluster.stop([cluster.nodes[0]])
+    options = ("--require-access-control", "--recovery-token-file", tmp_path / "recovery.token")
+    start(cluster, *map(str, options))
+    with shell.client("recovery.token", cluster.nodes[0].endpoint) as kv:
+        until(lambda: not kv.access.status().obstacles, TIMEOUT_S)
+
+    shell.run(NEVER_OPEN)
+
+    with shell.client("alice.token") as kv:
+        assert kv.access.status().mode == "on"
+
+
+def test_a_follower_names_the_member_that_has_missed_the_switch(cluster):
+    wait_until_closable(cluster.endpoints)
+    with Client(cluster.endpoints, timeout=TIMEOUT_S) as kv:
+        kv.access.add_user("root", roles="admin")
+        token = kv.access.create_token("root").secret
+        leader = until(lambda: kv.status()[0].leader, TIMEOUT_S)
+    asked, absent = (each for each in cluster.nodes if each.name != leader)
+    local_cluster.stop([absent])
+
+    with Client(asked.endpoint, token=token, timeout=TIMEOUT_S) as kv:
+        assert absent.name in kv.access.set_mode("on")
+        until(lambda: kv.access.status().pending_members == (absent.name,), TIMEOUT_S)
 
 
 def assert_the_rollout_script_sees_all_voters(cluster, token):

@@ -16,7 +16,7 @@ from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
-from kvraft_client import Client
+from kvraft_client import Client, Unauthenticated
 from kvraft_client.idempotency import Runs
 from kvraft_client.marks import answer_of
 from kvraft_client.recipes import Queue
@@ -276,9 +276,19 @@ def test_a_viewer_logs_in_sees_no_controls_and_logs_out(console, visit, cluster,
     console.click("Runs")
     console.shows("viewed", "crashed")
     assert controls(console) == []
-    console.click("Log out")
-    console.shows("User name")
-    assert console.page.tell("sessionStorage.getItem('kvraft-token')") is None
+    login = console.page.tell("sessionStorage.getItem('kvraft-token')")
+    with (
+        Client(cluster.endpoints, token=login) as copy,
+        Client(cluster.endpoints, user="vera", password=PASSWORD) as program,
+        Client(cluster.endpoints, token=program.access.token()) as other,
+    ):
+        assert copy.access.whoami().user == "vera"
+        console.click("Log out")
+        console.shows("User name")
+        assert console.page.tell("sessionStorage.getItem('kvraft-token')") is None
+        assert other.access.whoami().user == "vera"
+        with pytest.raises(Unauthenticated):
+            copy.access.whoami()
 
 
 def test_a_user_of_some_prefixes_is_never_refused_until_revoked(console, visit, kv):
@@ -293,7 +303,7 @@ def test_a_user_of_some_prefixes_is_never_refused_until_revoked(console, visit, 
     created = kv.access.create_token("alice")
     visit("keys", user="")
     console.click("Use a token")
-    console.fill("secret", created.secret)
+    console.fill("secret", f" {created.secret} ")
     console.page.press("Enter")
     console.shows("Only the keys that alice may read", "shared/")
     assert console.text(".names").split() == ["prices/", "shared/"]

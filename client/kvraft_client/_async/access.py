@@ -34,6 +34,7 @@ from kvraft_client.access_messages import (
     Names,
     grant_from,
     grant_protos,
+    grants_from,
     names_of,
     quota_from,
     refusal_from,
@@ -76,7 +77,7 @@ class AsyncAccessControl:
         """
         request = access_pb2.WhoAmIRequest()
         it = (await self._caller.call(rpc.WHO_AM_I, request, timeout=timeout)).result
-        roles, grants = tuple(it.roles), tuple(map(grant_from, it.grants))
+        roles, grants = tuple(it.roles), grants_from(it)
         return CallerRights(MODES[it.mode], it.user or None, roles, grants, it.token_id or None)
 
     async def token(self, *, timeout: float | None = None) -> str | None:

@@ -1,6 +1,7 @@
 """The clients and the CLI through the life cycles of logins, tokens, administrators and leases."""
 
 import asyncio
+import io
 import json
 import shlex
 import time
@@ -19,7 +20,7 @@ from kvraft.core.access_commands import token_digest
 from kvraft.v1 import access_pb2, access_pb2_grpc
 from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, PermissionDenied, QuotaExceeded
-from kvraft_client.access import LeaseQuota
+from kvraft_client.access import Grant, LeaseQuota
 
 TTL_S = 1_000
 LOGIN = {"user": "shop", "password": "pass word "}
@@ -253,6 +254,27 @@ def test_the_backup_right_allows_backups_and_nothing_else(node, tmp_path):
     refused = run("snapshot save no", 1, KVRAFT_TOKEN=node.user("reader", "read *"))
     assert "lacks the right backup" in refused.stderr
     assert not (tmp_path / "no").exists()
+
+
+def test_the_backup_right_is_listed_in_a_form_that_clients_of_release_0_4_can_read(node):
+    backup, kv = Grant("backup"), node.client(token=node.user("cron", "backup"))
+    with pytest.raises(PermissionDenied):
+        node.client(token=node.user("idle")).snapshot(io.BytesIO())
+
+    assert kv.access.whoami().grants == node.admin.access.check("cron", backup).roles[0].grants
+    assert [it.grants for it in node.admin.access.roles() if it.name == "cron"] == [(backup,)]
+    assert [each.missing for each in node.refusals()] == [backup]
+    with grpc.insecure_channel(node.endpoint) as channel:
+        stub = access_pb2_grpc.AccessServiceStub(channel)
+        for name, secret in (
+            ("WhoAmI", kv.access.token()),
+            ("ListRoles", node.admin_token),
+            ("ListRefusals", node.admin_token),
+        ):
+            request = getattr(access_pb2, f"{name}Request")()
+            response = getattr(stub, name)(request, metadata=(("token", secret),))
+            assert "VERB_BACKUP" not in str(response)
+    run("role revoke cron backup")
 
 
 # -- Leases

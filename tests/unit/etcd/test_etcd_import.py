@@ -17,8 +17,8 @@ from waiting import until
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.cli.data.from_etcd import connection, copying, reading, report
-from kvraft.cli.data.from_etcd.access import Login, etcd_access
-from kvraft.cli.data.from_etcd.connection import Connection, Unanswered
+from kvraft.cli.data.from_etcd.access import Access, Login, etcd_access
+from kvraft.cli.data.from_etcd.connection import Connection, Rejected, Unanswered
 from kvraft.cli.data.from_etcd.options import EtcdOptions
 from kvraft.core.limits import RequestLimits
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
@@ -143,6 +143,22 @@ def test_a_closed_cluster_gets_the_credential(source, target, run, tmp_path):
         assert run().exit_code == 1
         assert run("--token-file", str(token)).exit_code == 0
         assert {each.key: each.value for each in kv.list("")} == ABC
+
+
+def test_an_import_replaces_a_token_that_kvraft_no_longer_accepts(target):
+    target.client.access.add_user("root", roles="admin")
+    token = target.client.access.create_token("root").secret
+    with Client(target.address, token=token, timeout=60) as kv:
+        kv.access.set_mode("on")
+
+    def read(renewed):
+        access = Access("kvraft", [target.address], token="ended", renew_token=lambda: renewed)
+        with Connection(access, 60) as connection:
+            return connection.lease_ids()
+
+    assert read(token) == []
+    with pytest.raises(Rejected, match="invalid auth token"):
+        read("also-ended")
 
 
 def test_all_keys_arrive_and_a_second_run_writes_nothing(run, source, target):
@@ -441,6 +457,8 @@ def test_the_password_comes_from_a_file_or_from_the_environment(tmp_path, monkey
 
     assert (login(), login("u")) == (Login("root", "a:b"), Login("u", "c"))
     assert login("u", str(tmp_path / "password")) == Login("u", "from a file")
+    (tmp_path / "password").write_bytes("from PowerShell \r\n".encode("utf-16"))
+    assert login("u", str(tmp_path / "password")) == Login("u", "from PowerShell ")
 
 
 def test_other_uses_of_the_command_do_not_load_the_etcd_api():
