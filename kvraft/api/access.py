@@ -264,7 +264,7 @@ class AccessService:
 
         def unconfirmed() -> list[str]:
             if node.machine.index < index:  # a follower can answer before it has applied the entry
-                return sorted({node.name, *(peer.name for peer in node.status().peers)})
+                return sorted({node.name, *(it.name for it in node.status().consensus.peers)})
             return node.unconfirmed_members()
 
         until = min(node.now() + CONFIRMATION_S, context.deadline(self.calls.limits))

@@ -1,6 +1,7 @@
 """Mistakes of administrators, and administrative requests of other callers."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from closed_node import closed_node, token
@@ -83,3 +84,17 @@ async def test_a_lagging_node_records_the_user_of_a_token_that_it_did_not_know()
         closed.services.gateway.submit(context, AddUser("eve"), done.set_result)
         await done
         assert lines.seen == [("admin", "OK", False)]
+
+
+async def test_a_node_that_has_not_applied_the_switch_confirms_no_member(monkeypatch):
+    monkeypatch.setattr("kvraft.api.access.CONFIRMATION_S", 0.05)
+    async with closed_node() as closed:
+        switch = ("in-process", ACCESS + "SetAccessMode", {"mode": "ACCESS_MODE_ON"}, "admin")
+        assert (await closed.call(*switch)).response.pending_members == []
+        submit = closed.node.submit
+
+        def answer_early(command, deadline, done):  # as the leader answers a lagging follower
+            submit(command, deadline, lambda it: done(replace(it, index=it.index + 1_000)))
+
+        closed.node.submit = answer_early
+        assert (await closed.call(*switch)).response.pending_members == [closed.node.name]
