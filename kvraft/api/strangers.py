@@ -100,7 +100,6 @@ class Allowance:
             if claim.is_stranger:
                 self.evictions += 1
                 self._on_evicted(self.resource, claim.source)
-                claim.close()
                 claim.evict()
                 return True
         return False
@@ -117,9 +116,10 @@ class Claim:
         "_address",
         "_allowance",
         "_bytes",
+        "_end",
         "_strangers",
+        "_was_crowding",
         "credential",
-        "evict",
         "is_stranger",
         "source",
     )
@@ -134,7 +134,8 @@ class Claim:
     ) -> None:
         """`evict` must end the connection or the call."""
         self._strangers, self._allowance, self._address = strangers, allowance, address
-        self.credential, self.evict = credential, evict
+        self.credential, self._was_crowding = credential, False
+        self._end: Callable[[], None] | None = evict
         self.is_stranger, self.source, self._bytes = False, "", 0
         strangers.track(self)
         self.review()
@@ -164,9 +165,20 @@ class Claim:
 
     def is_crowding(self) -> bool:
         """Return whether the caller is one of many strangers at its address, and so can wait."""
-        return self.is_stranger and self._allowance.is_crowded_by(self.source)
+        if not self.is_stranger:
+            return self._was_crowding  # the end of its call can wait too
+        calls = self._strangers.calls
+        return self._allowance.is_crowded_by(self.source) or calls.is_crowded_by(self.source)
+
+    def evict(self) -> None:
+        """End the connection or the call."""
+        end = self._end
+        self.close()
+        if end is not None:
+            end()
 
     def close(self) -> None:
+        self._end, self._was_crowding = None, self.is_crowding()
         self._strangers.claims.discard(self)
         self._count(is_stranger=False)
 

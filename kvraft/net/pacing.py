@@ -1,7 +1,7 @@
 """Spreads the TLS handshakes of clients over time, so that they cannot block the event loop.
 
 A handshake takes a millisecond or more of processor time. If a thousand ran in one loop iteration,
-the leader would send no heartbeat for longer than the election timeout. The HTTP requests of
+the leader would send no heartbeat for longer than the election timeout. The requests of
 callers without a valid credential are paced in the same way.
 """
 
@@ -16,6 +16,8 @@ SHORTEST_SLICE_S: Final = 0.002
 """Time for handshakes in one iteration of an otherwise idle event loop."""
 LONGEST_SLICE_S: Final = 0.01
 """Time for handshakes in one iteration of a busy event loop."""
+CROWDING_SLICE_S: Final = 0.003
+"""Time for the steps of crowding strangers in one iteration. A step causes more work afterwards."""
 OVERLOAD_S: Final = 2.0
 """If a new handshake has waited this long, the newest handshakes are served first."""
 
@@ -51,7 +53,7 @@ class HandshakePacer:
     def __init__(self, clock: Callable[[], float] = perf_counter) -> None:
         self._clock = clock
         self._queues = _Queue(), _Queue()
-        """The steps of ordinary clients, and those that run only while the first queue is empty."""
+        """The steps of ordinary clients, and those of crowding strangers, which come last."""
         self._paused_at: float | None = None
         """The time since which the next slice is scheduled, or None if there is no work."""
 
@@ -77,9 +79,10 @@ class HandshakePacer:
         now = self._clock()
         end = now + min(max(now - paused_at, SHORTEST_SLICE_S), LONGEST_SLICE_S)
         try:
-            while (queue := self._queues[0] or self._queues[1]) and now < end:
-                queue.take(now)()
-                now = self._clock()
+            for queue, until in zip(self._queues, (end, now + CROWDING_SLICE_S), strict=True):
+                while queue and now < until:
+                    queue.take(now)()
+                    now = self._clock()
         finally:  # an exception in one step must not stop the other handshakes
             self._paused_at = None
             if any(self._queues):

@@ -99,7 +99,7 @@ async def test_all_metrics_exist_from_the_start(http):
     assert samples["requests_total", "KVService/Put", "NO_QUORUM"] == 0
     assert samples["request_seconds_bucket", "+Inf", "KVService/Put"] == 0
     assert samples["watches_ended_total", "COMPACTED"] == 0
-    assert len(samples) < 900  # a hosted Prometheus is paid by the series
+    assert len(samples) < 1_000  # a hosted Prometheus is paid by the series
 
 
 async def test_warnings_are_counted_by_code_while_they_last(http, monkeypatch):

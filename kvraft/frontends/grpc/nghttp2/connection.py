@@ -12,10 +12,15 @@ from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
+from kvraft.net.pacing import shared_pacer
 
 SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,
 and the memory into which compressed headers can expand.
+"""
+CROWDING_SLICE_BYTES: Final = 512
+"""The size of a slice for one of many strangers at an address. Their input waits in the pacer of
+handshakes, so that it neither lengthens the event loop's iterations nor delays large requests.
 """
 UNREAD_REPLY_BYTES: Final = 1 << 20
 """The node postpones the reads of a connection while this many bytes of responses are unsent.
@@ -150,14 +155,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
-        is_limited = self._is_full or self._scheduler.is_busy()
+        is_limited = self._is_full or self._scheduler.is_busy() or self._caller.claim.is_stranger
         return self._buffer[:SLICE_BYTES] if is_limited else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._heard_at, self._pinged_at = self._loop.time(), None
-        start = 0
+        start, claim = 0, self._caller.claim
         while start < nbytes and not self._is_closed:
-            if self._backlog or self._scheduler.is_busy():
+            is_crowding = claim.is_stranger and claim.is_crowding()
+            if self._backlog or is_crowding or self._scheduler.is_busy():
                 self._postpone(self._buffer[start:nbytes])
                 return
             self._parse(self._buffer[start : min(start + SLICE_BYTES, nbytes)])
@@ -184,18 +190,24 @@ class Connection(asyncio.BufferedProtocol):
     def _postpone(self, data: memoryview) -> None:
         if not self._backlog:
             self._transport.pause_reading()
-            is_heavy = len(data) >= SLICE_BYTES or self._caller.claim.is_crowding()
-            self._scheduler.read_soon(self, is_heavy=is_heavy)
+            self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
         self._backlog += data
+
+    def _wait_for_turn(self, *, is_heavy: bool) -> None:
+        if self._caller.claim.is_crowding():
+            shared_pacer().add(self.read_backlog, is_started=False, is_crowding=True)
+        else:
+            self._scheduler.read_soon(self, is_heavy=is_heavy)
 
     def read_backlog(self) -> None:
         if self._is_closed:
             self._close_streams()
             return
-        data, self._backlog = self._backlog[:SLICE_BYTES], self._backlog[SLICE_BYTES:]
+        size = CROWDING_SLICE_BYTES if self._caller.claim.is_crowding() else SLICE_BYTES
+        data, self._backlog = self._backlog[:size], self._backlog[size:]
         self._parse(data)
         if self._backlog:
-            self._scheduler.read_soon(self, is_heavy=True)
+            self._wait_for_turn(is_heavy=True)
         elif not self._is_full:
             self._transport.resume_reading()
 

@@ -14,6 +14,8 @@ LINGER_S: Final = 0.05
 """Longest time for which the reply to a ping waits for a response that can share its packet."""
 WAKES: Final = 128
 """Maximum number of waiting handlers of one queue that are woken per event loop iteration."""
+CROWDING_WAKES: Final = 8
+"""The same limit for the handlers of crowding strangers, which have a third queue."""
 FLUSH_BATCH: Final = 64
 """Maximum number of connections whose responses are built before any of them is sent."""
 HEAVY_STEP_S: Final = 0.002
@@ -55,6 +57,7 @@ class Scheduler:
         self._reading: tuple[deque[Work], deque[Work]] = deque(), deque()
         self._flushing: tuple[deque[Work], deque[Work]] = deque(), deque()
         self._waiting: tuple[OrderedDict[asyncio.Event, None], ...] = OrderedDict(), OrderedDict()
+        self._crowding: OrderedDict[asyncio.Event, None] = OrderedDict()
         self._lingering: OrderedDict[Work, float] = OrderedDict()
         """The time at which each connection must reply to its last ping, earliest first."""
         self._is_scheduled = self._is_heavy_first = False
@@ -105,16 +108,17 @@ class Scheduler:
         """Await a handler, but resume it only while the handlers have time left in their slice.
 
         One event can wake thousands of handlers: a read barrier, a write, or a disconnect. A
-        handler counts as heavy while `is_crowding` returns True.
+        handler gets only a few turns while `is_crowding` returns True.
         """
         recent_s = 0.0
         error: BaseException | None = None
         try:
             while True:
                 try:
-                    if self._handlers_s >= self._slice_s or any(self._waiting):
-                        is_heavy = recent_s >= HEAVY_STEP_S or is_crowding()
-                        yield from self._turn(is_heavy=is_heavy).__await__()
+                    if is_crowding():
+                        yield from self._turn(self._crowding).__await__()
+                    elif self._handlers_s >= self._slice_s or any(self._waiting):
+                        yield from self._turn(self._waiting[recent_s >= HEAVY_STEP_S]).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
@@ -135,8 +139,8 @@ class Scheduler:
         finally:
             handler.close()
 
-    async def _turn(self, *, is_heavy: bool) -> None:
-        waiting, woken = self._waiting[is_heavy], asyncio.Event()
+    async def _turn(self, waiting: OrderedDict[asyncio.Event, None]) -> None:
+        woken = asyncio.Event()
         waiting[woken] = None
         self._schedule()
         try:
@@ -159,17 +163,19 @@ class Scheduler:
         self._debt_s = max(0.0, self._debt_s + self.spent_s - self._slice_s)
         self.spent_s = self._handlers_s = 0.0
         try:
-            if any(self._waiting):
+            if any(self._waiting) or self._crowding:
                 self._wake()
             if any(self._reading):
                 self._read()
             self._flush()
         finally:
             self._is_scheduled = False
-            if any(self._reading) or any(self._flushing) or any(self._waiting):
+            if any(self._reading) or any(self._flushing) or any(self._waiting) or self._crowding:
                 self._schedule()
 
     def _wake(self) -> None:
+        for woken in islice(self._crowding, CROWDING_WAKES):
+            woken.set()
         self._is_heavy_first = first = not self._is_heavy_first
         for is_heavy in first, not first:
             for woken in islice(self._waiting[is_heavy], WAKES):

@@ -341,7 +341,6 @@ class Stream:
             self._set_unsent(0)
         if self.claim is not None:
             self.claim.close()
-            self.claim = None
 
     def _stop_call(self) -> None:
         call, self.call, self.has_ended = self.call, None, True
