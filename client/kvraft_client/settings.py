@@ -58,12 +58,14 @@ class _Listing(local):
 
     `dict(settings)` first lists the names and then looks each one up, so a setting can be deleted
     in between. That lookup gets the listed value. The names are recognized by their identity, and
-    only once, so any other lookup of a deleted setting still fails.
+    only once, so any other lookup of a deleted setting still fails. A listing expires after
+    `STALL_S`, the age up to which the cache itself counts as up to date.
     """
 
     def __init__(self) -> None:
         self.owner = 0
         """The `id` of the `Settings` object."""
+        self.expires_at = -inf
         self.unread: dict[int, tuple[str, str]] = {}
         """The name and value of each setting that has not been looked up, by the name's `id`."""
 
@@ -79,6 +81,10 @@ class Settings(Mapping[str, str]):
     with a watch.
 
     A setting whose key does not exist has its value from `defaults`, if any.
+
+    A concurrent deletion does not break `dict(settings)` or a loop over the names. If a setting is
+    deleted after the iteration has begun, the first `settings[name]` with the name that it yielded
+    returns the last value. This applies for 5 s, in the same thread, and until `refresh()`.
 
     The cached values can be a few milliseconds older than the values in the store. If you need the
     latest values, call `refresh()`.
@@ -147,8 +153,8 @@ class Settings(Mapping[str, str]):
         values = copy.values if copy.watched_by == getpid() else self._values()
         if _listing.unread and _listing.owner == id(self):
             listed = _listing.unread.pop(id(name), None)
-            if listed is not None:
-                return values.get(name, listed[1])
+            if listed is not None and name not in values and boot_time() < _listing.expires_at:
+                return listed[1]
         return values[name]
 
     def __contains__(self, name: object) -> bool:
@@ -255,6 +261,7 @@ class Settings(Mapping[str, str]):
     def __iter__(self) -> Iterator[str]:
         values = self.all()
         _listing.owner, _listing.unread = id(self), {id(each[0]): each for each in values.items()}
+        _listing.expires_at = boot_time() + STALL_S
         return iter(values)
 
     def __len__(self) -> int:
@@ -306,11 +313,13 @@ class Settings(Mapping[str, str]):
         """
         copy = self._running_copy()
         copy.refresh()
+        _listing.unread.clear()
         return MappingProxyType(copy.values)
 
     def close(self) -> None:
         """Stop the watch and discard the cached values. The next read loads them again."""
         detect_fork()
+        _listing.unread.clear()
         with _lock:
             copy, self._copy = self._copy, _Copy(self._copy.prefix, self._copy.defaults)
         copy.close()

@@ -54,11 +54,13 @@ def test_a_key_can_be_deleted_during_an_iteration(settings, kv, view):
     [dict, lambda given: {**given}, lambda given: {name: given[name] for name in given}],
     ids=["dict", "unpacking", "comprehension"],
 )
-def test_a_key_can_be_deleted_while_the_settings_are_copied(kv, copy):
+def test_a_key_can_be_deleted_while_the_settings_are_copied(kv, copy, monkeypatch):
+    monkeypatch.setattr("kvraft_client.settings.STALL_S", 600)  # however busy the machine is
+
     class Interrupted(Settings):
         def __getitem__(self, name):
             kv.delete("shop/size")
-            self.refresh()
+            until(lambda: "size" not in self.all())
             return super().__getitem__(name)
 
     kv.txn(then=[operations.put("shop/colour", "blue"), operations.put("shop/size", "9")])
@@ -74,13 +76,29 @@ def test_listing_the_names_keeps_no_old_value_alive(settings, kv):
     kv.put("shop/size", "9")
     colour, size = settings
     kv.txn(then=[operations.put("shop/colour", "red"), operations.delete("shop/size")])
-    settings.refresh()
+    until(lambda: "size" not in settings)
 
     assert (settings[colour], settings.get(size), size in settings) == ("red", None, False)
     with pytest.raises(KeyError):
         settings["size"]
     with closing(Settings("other/")) as other, pytest.raises(KeyError):
         other[size]
+
+
+@pytest.mark.parametrize("end", ["refresh", "close", "time"])
+def test_a_listed_name_does_not_bring_back_a_deleted_setting_later(settings, kv, monkeypatch, end):
+    assert len(settings) == 1
+    with monkeypatch.context() as patched:
+        if end == "time":
+            patched.setattr("kvraft_client.settings.STALL_S", 0)
+        (colour,) = settings
+    kv.delete("shop/colour")
+    until(lambda: "colour" not in settings)
+    if end != "time":
+        getattr(settings, end)()
+
+    with pytest.raises(KeyError):
+        settings[colour]
 
 
 def test_a_default_applies_while_its_key_does_not_exist(kv):
