@@ -226,7 +226,8 @@ class OnceExecutor(BaseExecutor):
     def _notify(self, change: Change, key: tuple[str, str], job: Any) -> None:
         now = datetime.now(UTC)
         if job is None and (permit := self._permits.pop(key, None)):
-            permit.is_revoked = permit.is_removed = True
+            permit.is_revoked = True
+            permit.removed.set()
         if job is None or not self._can_run(job):
             self._send(Notice(change, now, key))
         else:
@@ -243,7 +244,7 @@ class OnceExecutor(BaseExecutor):
         """Return a job's permit. A resumed job gets a new one."""
         permit = self._permits.setdefault(key, Permit())
         if permit.is_revoked:
-            permit = self._permits[key] = Permit()
+            permit = self._permits[key] = Permit(removed=permit.removed)
         return permit
 
     def _can_run(self, job: Any) -> bool:

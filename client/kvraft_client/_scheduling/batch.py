@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from math import inf
+from threading import Event
 from typing import Any, ClassVar
 
 from apscheduler.events import (
@@ -56,8 +57,10 @@ class Permit:
     """
 
     is_revoked: bool = False
-    is_removed: bool = False
-    """Whether the job was removed, which also stops a batch that has begun."""
+    removed: Event = field(default_factory=Event)
+    """Set when the job is removed, which also stops a batch that has begun. A resumed job's new
+    permit shares this event, because a batch from before the pause may still be running.
+    """
 
 
 @dataclass(eq=False)
@@ -151,7 +154,7 @@ class Batch:
             return
         for at in self.times:
             is_late = is_missed(self.job, at, datetime.now(UTC) - self.waited)
-            if not self.permit.is_removed and (at is self.times[0] or not is_late):
+            if not self.permit.removed.is_set() and (at is self.times[0] or not is_late):
                 yield at
             else:
                 self.miss(at)
@@ -160,7 +163,7 @@ class Batch:
 
     def _is_dropped(self, at: datetime, run: Run | None) -> bool:
         """Report a run as missed if the job was removed while the run's start was recorded."""
-        is_removed = self.permit.is_removed
+        is_removed = self.permit.removed.is_set()
         if is_removed:
             self.miss(at)
             self._end(run, [])

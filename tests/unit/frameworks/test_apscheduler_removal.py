@@ -94,13 +94,15 @@ def test_a_run_that_waits_for_a_thread_does_not_start(kv, scheduler, stop):
     assert ran == before
 
 
-def test_a_job_that_removes_itself_makes_up_for_no_further_run(kv, scheduler):
+@pytest.mark.parametrize("before", [(), ("pause_job",), ("pause_job", "resume_job")], ids=str)
+def test_a_job_that_removes_itself_makes_up_for_no_further_run(kv, scheduler, before):
     ran = []
 
     def last_time():
         ran.append(1)
         if len(ran) == 1:
-            scheduler.remove_job("default")
+            for action in (*before, "remove_job"):
+                getattr(scheduler, action)("default")
 
     add(scheduler, last_time, hours_ago=3, coalesce=False)
     until(lambda: ran)
