@@ -126,7 +126,8 @@ class Gatekeeper:
             is_refused = self.would_refuse(context, need)
             if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
                 failure = await self.catch_up()
-                if failure is not None and is_refused and context.credential.proofs:
+                may_be_user = context.credential.proofs or need is PUBLIC  # such as a login
+                if failure is not None and is_refused and may_be_user:
                     raise denied_error(unverified(failure))
         self.check(context, need)
 

@@ -367,7 +367,8 @@ def restore(opened: OpenDisk, path: str) -> None:
             return
         if is_another:
             raise WrongDirectory(
-                f"{opened.directory.path} was restored from a different backup than {path}",
+                f"{opened.directory.path} was restored from a different backup than {path}, or by "
+                "another release",
                 "to restore this backup, start the node on an empty directory",
             )
         return

@@ -13,8 +13,9 @@ from closable import wait_until_closable
 from machines import LIMIT_S, Machines
 from waiting import until
 
+from kvraft.etcd import auth_pb2, maintenance_pb2, watch_pb2
 from kvraft.etcd import kv_pb2 as etcd_pb2
-from kvraft.etcd import maintenance_pb2, watch_pb2
+from kvraft.etcd.auth_pb2_grpc import AuthStub
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft.etcd.maintenance_pb2_grpc import MaintenanceStub
 from kvraft.etcd.watch_pb2_grpc import WatchStub
@@ -84,12 +85,12 @@ def code_of(machine, name, token=""):
         grpc.channel_ready_future(channel).result(LIMIT_S)
         while True:
             try:
-                CALLS[name](channel, metadata=metadata, timeout=1)
+                response = CALLS[name](channel, metadata=metadata, timeout=1)
             except grpc.RpcError as error:
                 if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:  # a busy machine
                     return error.code().name
             else:
-                return "OK"
+                return "CANCELED" if name == "etcd watch" and response.canceled else "OK"
 
 
 def codes(machine, token=""):
@@ -209,6 +210,10 @@ def test_a_new_cluster_that_requires_access_control_is_never_open(machines, with
     n1, n2, n3 = everyone = machines.of("n1 n2 n3")
     n1.start(everyone, "--require-access-control", *with_recovery)
     assert "OK" not in codes(n1).values()
+    with grpc.insecure_channel(n1.endpoint) as channel:  # a login must move on to another node
+        login = AccessServiceStub(channel).Login.future(access_pb2.LoginRequest(user="u"))
+        etcd = AuthStub(channel).Authenticate.future(auth_pb2.AuthenticateRequest(name="u"))
+        assert (login.code().name, etcd.code().name) == ("UNAVAILABLE", "UNAVAILABLE")
     n2.start(everyone, "--require-access-control")
     n3.start(everyone, "--require-access-control")
     n2.says("serves only probes and its recovery token")
