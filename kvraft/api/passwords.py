@@ -38,6 +38,12 @@ PENALTY_S: Final = 2.0
 """For each unsuccessful login of its address, a login ranks as if it were this much older. The
 logins of other addresses in its network add at most one such penalty.
 """
+ABANDONED_S: Final = 15.0
+"""Time for which a login keeps its place after its caller has left. On a busy machine, a hash can
+take longer than a client waits, and the client's next attempt then finds the result.
+"""
+ABANDONED_JOBS: Final = 1_024
+"""An abandoned login loses its place at once while this many passwords wait for their hash."""
 QUEUED_LOGINS: Final = 1_000
 """Maximum number of logins that wait in the queue of one address."""
 TABLE_ROWS: Final = 4_096
@@ -94,7 +100,8 @@ class _Attempt(NamedTuple):
     """A hash of the user name, because a stranger chooses the name's length."""
     password: bytes
     stored: Password
-    arrived_at: float
+    rank: float
+    """The penalties of the address at the login's arrival, less the time of that arrival."""
     token: "asyncio.Future[bytes | None]"
 
 
@@ -111,7 +118,7 @@ class _Hasher:
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "passwords")
         self._jobs: dict[_Job, None] = {}
-        """The waiting jobs. Each belongs to an open call, so the limits on calls bound them."""
+        """The waiting jobs. The limits on calls, and `ABANDONED_JOBS`, bound their number."""
         self._task: asyncio.Task[None] | None = None
 
     def derive(
@@ -130,8 +137,13 @@ class _Hasher:
             if is_same and not job.token.done():
                 job.token.set_result(token)
 
-    def withdraw(self, job: _Job) -> None:
-        """Fail a job, unless its hash has begun."""
+    def abandon(self, job: _Job) -> None:
+        """Fail a job soon, unless its hash has begun by then."""
+        if job in self._jobs:
+            wait_s = ABANDONED_S if len(self._jobs) < ABANDONED_JOBS else 0
+            asyncio.get_running_loop().call_later(wait_s, self._withdraw, job)
+
+    def _withdraw(self, job: _Job) -> None:
         if job in self._jobs:
             del self._jobs[job]
             _fail(job.token, _overloaded())
@@ -188,15 +200,15 @@ class Passwords:
         or cannot log in, which takes as long as a wrong password. Raises CallError (OVERLOAD) if
         the password could not be checked within `wait_s` seconds.
         """
+        self._count_unproven(source := source_of(caller), 1)
         attempt = _Attempt(
-            source_of(caller),
+            source,
             hashlib.sha256(name.encode()).digest(),
             password.encode()[: PASSWORD_BYTES + 1],
             stored or self._nobody,
-            monotonic(),
+            _recent(self._unproven, source) * PENALTY_S - monotonic(),
             asyncio.get_running_loop().create_future(),
         )
-        self._count_unproven(attempt.source, 1)
         queue = self._enqueue(attempt)
         try:
             async with asyncio.timeout(wait_s):
@@ -252,16 +264,16 @@ class Passwords:
         return None
 
     async def _derive(self, attempt: _Attempt) -> bytes:
-        """Hash a login's password. Raise CallError if its caller leaves before the hash begins."""
+        """Hash a login's password. Raise CallError if the login is abandoned for too long."""
         rank = partial(self._rank, attempt)
         job = self._hasher.derive(attempt.password, attempt.stored.salt, rank)
-        attempt.token.add_done_callback(lambda _: self._hasher.withdraw(job))
+        attempt.token.add_done_callback(lambda _: self._hasher.abandon(job))
         return await job.token
 
     def _rank(self, attempt: _Attempt) -> float:
         own = _recent(self._unproven, attempt.source)
         has_guessing_neighbours = _recent(self._unproven, _network_of(attempt.source)) > own
-        return (own + has_guessing_neighbours) * PENALTY_S - attempt.arrived_at
+        return attempt.rank + has_guessing_neighbours * PENALTY_S
 
     def _count_unproven(self, source: str, change: int) -> None:
         for subject in {source, _network_of(source)}:

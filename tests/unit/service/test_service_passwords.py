@@ -251,7 +251,8 @@ async def test_a_first_login_stays_ahead_of_new_addresses_of_one_network(bench, 
     assert (await order_of_hashes(bench, ("right", HOME), *guesses_from(network)))[0] == "right"
 
 
-async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(bench):
+async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(bench, monkeypatch):
+    monkeypatch.setattr(passwords, "ABANDONED_S", 0)
     guesses = guesses_from("10.{}.0.1:1")
     running = await hold_the_hasher(bench)
     abandoned = [bench.login(*each, wait_s=0.01) for each in guesses]
@@ -262,6 +263,18 @@ async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(
 
     assert len(bench.hashes) == 1
     assert (await order_of_hashes(bench, ("right", HOME), *guesses))[0] == "right"
+
+
+async def test_a_login_keeps_its_place_while_its_client_times_out_and_retries(bench):
+    running = await hold_the_hasher(bench)
+    guesses = [bench.login(*each) for each in guesses_from("10.{}.0.1:1") * 2]
+    for _ in range(5):
+        with pytest.raises(CallError):
+            await bench.login("right", wait_s=0.001)
+    bench.may_hash.set()
+    await asyncio.gather(running, *guesses)
+
+    assert bench.hashes[1][0] == b"right"
 
 
 async def test_the_logins_of_one_user_at_many_addresses_need_one_hash(bench):
