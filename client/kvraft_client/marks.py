@@ -8,7 +8,6 @@ A record is written before the work starts, and replaced when the work finishes.
 
 import json
 import sys
-from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -196,8 +195,11 @@ class FunctionCall(Protocol):
         them. Return "" if the hash has not changed.
         """
 
-    def earlier_digests(self, recorded: Names | None) -> Iterator[Digests]:
-        """Yield the hashes that the call may have had in the deployment that stored a record."""
+    def extends(self, recorded: RunRecord) -> bool | None:
+        """Return whether this is a recorded call with additional names that have their defaults.
+
+        Return None if the search for these names has reached its limit.
+        """
 
 
 def new_record(
@@ -424,9 +426,14 @@ class Plan:
             return None
         changes = ""
         if self.call is not None:
-            if any(each.matches(recorded) for each in self.call.earlier_digests(recorded.names)):
+            if is_same := self.call.extends(recorded):
                 return None
             changes = _changed_names(recorded.names or {}, self.call.names)
+            if is_same is None:
+                changes += (
+                    ". It may be the same call with new parameters or fields: the search for them "
+                    "was cut short at its limit"
+                )
         if digests.has_key_of(recorded):
             why = "the key was already used for another request"
         else:

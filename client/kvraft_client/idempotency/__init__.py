@@ -38,7 +38,7 @@ from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
 from kvraft_client.errors import InvalidRequest, KeyReused
 from kvraft_client.idempotency.results import AnnotatedResults
-from kvraft_client.idempotency.signatures import Call
+from kvraft_client.idempotency.signatures import Call, reads_all_fields
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
@@ -95,7 +95,8 @@ def idempotent(
     The key is converted to text. Strings, numbers, UUIDs, dates, enums, paths and IP addresses are
     compared by that text alone. If a key contains a set, wrap the set in `sorted()`. Otherwise its
     text can differ between processes, and the decorator issues a `MisleadingUse` warning. It also
-    warns if the text lists a model's fields, because a new field would change the key.
+    warns if the text lists a model's fields. Any key that is computed from a whole model is unsafe,
+    because a new field would change the key.
 
     A key can also be any other object. Because two different objects can have the same text, the
     decorator also compares the following:
@@ -233,6 +234,7 @@ class _Reader:
             )
         self._signature = signature(function)
         self._make = key if callable(key) else None
+        self._is_dump = reads_all_fields(self._make)
         keys = () if callable(key) else (key,) if isinstance(key, str) else tuple(key)
         self._keys = keys
         self._ignored = {*keys, *((ignore,) if isinstance(ignore, str) else ignore)}
@@ -262,7 +264,7 @@ class _Reader:
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
         call = Call(values, others, self._signature.parameters)
-        call.check_key(" ".join(parts), bound.arguments.values())
+        call.check_key(" ".join(parts), bound.arguments.values(), is_dump=self._is_dump)
         return key, call
 
 

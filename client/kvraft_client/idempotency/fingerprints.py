@@ -336,6 +336,61 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any], reader: ModelRe
     return Digests(request, objects, _digest(values) if can_print_differently else "")
 
 
+class ArgumentContent(_Content):
+    """Computes the `arguments` hash without many combinations of names, and reuses the hashes of
+    the parts that a combination does not affect.
+
+    Args:
+        arguments: The arguments that are compared.
+        bits: The bit of each name that may be left out, by the `id()` of its model or of
+            `arguments`.
+    """
+
+    def __init__(self, arguments: dict[str, Any], bits: Mapping[int, Mapping[str, int]]) -> None:
+        super().__init__(ModelReader())
+        self._arguments, self._bits = arguments, bits
+        self._combination = self._seen = 0
+        self._items: dict[tuple[int, int], tuple[int, dict[int, str], object]] = {}
+        """For each item of a mapping: the bits within it, its hashes by combination, and the item
+        itself, which keeps its `id()` in use.
+        """
+        self.digest(0)
+
+    def digest(self, combination: int) -> str:
+        """Return the hash without the names whose bits are set in `combination`."""
+        self._combination, self._objects = combination, 0
+        return _digest(self.of(self._without(self._arguments, self._arguments)))
+
+    def _without(self, holder: object, values: dict[str, Any]) -> dict[str, Any]:
+        bits = self._bits.get(id(holder), {})
+        self._seen |= sum(bits.values())
+        return {
+            name: it for name, it in values.items() if not bits.get(name, 0) & self._combination
+        }
+
+    def _state_of(self, value: Any) -> object:
+        state: Any = super()._state_of(value)
+        return self._without(value, state) if id(value) in self._bits else state
+
+    def _of_compound(self, value: Any) -> Any:
+        if isinstance(value, Mapping):
+            return ["dict", *sorted(map(self._of_item, value.items()))]
+        return super()._of_compound(value)
+
+    def _of_item(self, item: tuple[object, object]) -> str:
+        slot = id(item[0]), id(item[1])
+        within, known, _ = self._items.get(slot) or (0, {}, item)
+        if (found := known.get(within & self._combination)) is None:
+            outer, self._seen = self._seen, 0
+            found = _digest(self.of(item))
+            within, self._seen = within | self._seen, outer
+            if slot in self._items or not self._combination:
+                known[within & self._combination] = found
+                self._items[slot] = within, known, item
+        self._seen |= within
+        return found
+
+
 def is_same_value(first: object, second: object) -> bool:
     """Return whether two values count as the same argument. Unlike `==`, this tells 1 from True.
 
@@ -356,10 +411,10 @@ def fingerprint(arguments: dict[str, Any], reader: ModelReader) -> str:
     The algorithm must never change, because release 0.3.0 computes the same hash. Raises TypeError
     if an argument cannot be converted to JSON.
     """
-    found, plain = sha256(), partial(_plain, reader)
+    found = sha256()
     for name, value in sorted(arguments.items()):
         try:
-            text = json.dumps(value, default=plain, sort_keys=True)
+            text = json_of(value, reader)
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(
                 f"the argument {name!r} cannot be compared between calls that use the same "
@@ -368,6 +423,11 @@ def fingerprint(arguments: dict[str, Any], reader: ModelReader) -> str:
             ) from error
         found.update(f"{name}={text}\n".encode())
     return found.hexdigest()[:32]
+
+
+def json_of(value: object, reader: ModelReader) -> str:
+    """Return the text by which an argument is compared."""
+    return json.dumps(value, default=partial(_plain, reader), sort_keys=True)
 
 
 def _plain(reader: ModelReader, value: object) -> Any:
@@ -379,8 +439,7 @@ def _plain(reader: ModelReader, value: object) -> Any:
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, set | frozenset):
-        plain = partial(_plain, reader)
-        return sorted(json.dumps(each, default=plain, sort_keys=True) for each in value)
+        return sorted(json_of(each, reader) for each in value)
     if is_dataclass(value):
         return reader.read(value)
     is_pydantic = callable(getattr(value, "model_dump", None))

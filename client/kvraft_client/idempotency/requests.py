@@ -37,6 +37,11 @@ SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
 """The default HTTP statuses that mean that a request had no effect and can be retried."""
 
+NO_KEY = "no-key/"
+"""Starts the run key of a request without an `Idempotency-Key`. Every other run key starts with the
+hexadecimal hash of the caller.
+"""
+
 Caller = str | Callable[[Any], object] | None
 """Identifies the caller: a header name, or a function of the ASGI scope or WSGI environment. None
 treats all clients as one caller."""
@@ -219,7 +224,7 @@ class Rules:
         if not request.has_key and not self._requires_key(request.native):
             # Give a request without an Idempotency-Key a random key, so that its handler can still
             # write to the store through `this_run()`.
-            return Plan(name, f"no-key/{token_hex(16)}", "", repeat=True, keep=KEEP_MIN_S)
+            return Plan(name, NO_KEY + token_hex(16), "", repeat=True, keep=KEEP_MIN_S)
         keys = request.headers.get("idempotency-key", [])
         if len(keys) != 1 or not 0 < len(keys[0]) <= KEY_MAX:
             raise InvalidRequest(

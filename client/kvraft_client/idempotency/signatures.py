@@ -7,30 +7,46 @@ both deployments have.
 """
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import MISSING, fields, is_dataclass
-from functools import partial
+from dataclasses import MISSING, astuple, fields, is_dataclass
+from enum import Enum
+from functools import lru_cache, partial
 from inspect import Parameter
-from itertools import combinations, product, zip_longest
-from time import thread_time
-from typing import Any
+from numbers import Number
+from typing import Any, NamedTuple
 
 from kvraft_client.arguments import warn
+from kvraft_client.idempotency import omissions
 from kvraft_client.idempotency.fingerprints import (
+    ArgumentContent,
     ModelReader,
     digests_of,
     is_model,
     is_same_value,
 )
-from kvraft_client.marks import PARAMETERS, Digests, Names
+from kvraft_client.marks import PARAMETERS, Names, RunRecord
 
-SEARCH_S = 1.0
-"""Processor time for comparing a call with a record that has no names, such as one of release
-0.4.0. After this time, the call is refused.
-"""
+_CHECKS_MAX = 256
+"""Maximum number of combinations for which the search hashes the whole call, including its key."""
+_DUMPS = frozenset({"model_dump", "dict", "asdict", "astuple", "vars", "__dict__"})
+"""The usual ways to get all fields of a model."""
 
-_Name = tuple[str, str]
-"""A model's class name or `PARAMETERS`, and the name of a field or parameter."""
+
+class _Candidate(NamedTuple):
+    """A parameter or a field that may be new."""
+
+    kind: type | None
+    """The model's class, or None for a parameter."""
+    name: str
+    holders: list[int]
+    """The `id()` of each object in which the name has its default value."""
+
+
+def reads_all_fields(make_key: object) -> bool:
+    """Return whether a key function names `model_dump`, `astuple` or a similar function."""
+    used = getattr(getattr(make_key, "__code__", None), "co_names", ())
+    return not _DUMPS.isdisjoint([*used, getattr(make_key, "__name__", "")])
 
 
 class Call:
@@ -54,17 +70,19 @@ class Call:
             known = self.names.setdefault(kind.__name__, [])
             known += [each for each in _field_names(kind) if each not in known]
 
-    def check_key(self, text: str, others: Iterable[Any]) -> None:
+    def check_key(self, text: str, others: Iterable[Any], *, is_dump: bool) -> None:
         """Warn if the text of the idempotency key lists the fields of a model.
 
         Args:
             text: The key's text.
             others: Further values from which the key may have been built.
+            is_dump: Whether the key's function reads all fields of a model. Otherwise a text such
+                as `id=1` or `(1,)` consists of fields that the programmer has chosen.
         """
-        if not any(each in text for each in ("=", '":', "':")):
+        if not is_dump and not any(each in text for each in ("=", '":', "':")):
             return
         for value in (*_flattened(self._key), *others, *self._models):
-            if _lists_fields(text, value):
+            if _holds(partial(_lists_fields, text, is_dump=is_dump), value):
                 warn(
                     f"the call will run twice if {value.__class__.__name__} gains a field between "
                     "a call and its retry, because the text of the idempotency key lists that "
@@ -87,57 +105,89 @@ class Call:
             return ""
         return "" if final == self.digests.fingerprint else final
 
-    def earlier_digests(self, recorded: Names | None) -> Iterator[Digests]:
-        """Yield the hashes that this call may have had in the deployment that stored a record.
+    def extends(self, recorded: RunRecord) -> bool | None:
+        """Return whether this is a recorded call with additional names that have their defaults.
 
-        Args:
-            recorded: The names in the record. None if the record has no names, so that any
-                parameter or field with its default value may be new.
+        Return None if the search for these names has reached its limit.
         """
-        names = [(owner, name) for owner, each in self.names.items() for name in each]
-        if recorded is not None:
-            # A model of another class is a different value, even if it only has more fields.
-            names = [each for each in names if each[1] not in recorded.get(each[0], [each[1]])]
-        defaults = {each: found for each in names if (found := self._with_default(*each))}
-        choices = _likely_additions(list(defaults)) if recorded is None else [tuple(defaults)]
-        until = thread_time() + SEARCH_S
-        for added in filter(None, choices):
-            omitted: dict[int, list[str]] = {}
-            for owner, name in added:
-                for holder in defaults[owner, name]:
-                    omitted.setdefault(id(holder), []).append(name)
-            arguments = {
-                name: value
-                for name, value in self._arguments.items()
-                if (PARAMETERS, name) not in added
-            }
-            digests = digests_of(self._key, arguments, ModelReader(omitted))
-            # An empty fingerprint matches every record, so omitting a secret must not produce one.
-            yield digests._replace(fingerprint=digests.fingerprint or self.digests.fingerprint)
-            if thread_time() > until:
-                return
+        kinds = dict.fromkeys(each.__class__ for each in self._models)
+        namesakes = Counter(each.__name__ for each in kinds)
+        added: list[_Candidate] = []
+        possible: list[_Candidate] = []
+        for kind in None, *kinds:
+            owner = PARAMETERS if kind is None else kind.__name__
+            for name in self._arguments if kind is None else _field_names(kind):
+                # A model of another class is a different value, even if it only has more fields.
+                if recorded.names is not None and name not in recorded.names.get(owner, [name]):
+                    added += self._with_default(kind, name)
+                # Classes with the same name share one list in the record.
+                elif recorded.names is None or (namesakes[owner] > 1 and owner in recorded.names):
+                    possible += self._with_default(kind, name)
+        if added and self._matches_without(added, recorded):
+            return True
+        return self._search(added, possible, recorded) if possible else False
 
-    def _with_default(self, owner: str, name: str) -> list[object]:
-        """Return the objects in which a parameter or a field has its default value."""
-        if owner == PARAMETERS:
+    def _search(
+        self, added: list[_Candidate], possible: list[_Candidate], recorded: RunRecord
+    ) -> bool | None:
+        """Compare a record with this call, without `added` and each combination of `possible`."""
+        candidates = {1 << index: each for index, each in enumerate([*added, *possible])}
+        always = (1 << len(added)) - 1
+        groups: dict[type | None, list[int]] = {}
+        bits: dict[int, dict[str, int]] = {}
+        for bit, each in candidates.items():
+            if not bit & always:
+                groups.setdefault(each.kind, []).append(bit)
+            for holder in each.holders:
+                bits.setdefault(holder, {})[each.name] = bit
+        text = omissions.RequestText(
+            self._arguments, {bit: _omitted([each]) for bit, each in candidates.items()}
+        )
+        has_content = recorded.arguments and self.digests.arguments
+        content = ArgumentContent(self._arguments, bits) if has_content else None
+        # Only the `arguments` hash covers class names, so it decides about fields if it exists.
+        of_fields = sum(bit for bit, each in candidates.items() if each.kind) if content else 0
+        limit = min(omissions.COMBINATIONS_MAX, omissions.BYTES_MAX // (text.size + 1))
+        checks = 0
+        for tried, chosen in enumerate(omissions.likely_additions(list(groups.values()))):
+            if tried >= limit or checks >= _CHECKS_MAX:
+                return None
+            mask = chosen | always
+            if (content and content.digest(mask) == recorded.arguments) or (
+                not mask & of_fields and text.digest(mask) == recorded.request
+            ):
+                checks += 1
+                names = [each for bit, each in candidates.items() if bit & mask]
+                if self._matches_without(names, recorded):
+                    return True
+        return False
+
+    def _matches_without(self, names: list[_Candidate], recorded: RunRecord) -> bool:
+        omitted = _omitted(names)
+        parameters = omitted.pop(id(self._arguments), [])
+        arguments = {name: it for name, it in self._arguments.items() if name not in parameters}
+        digests = digests_of(self._key, arguments, ModelReader(omitted))
+        # An empty fingerprint matches every record, so omitting a secret must not produce one.
+        fingerprint = digests.fingerprint or self.digests.fingerprint
+        return digests._replace(fingerprint=fingerprint).matches(recorded)
+
+    def _with_default(self, kind: type | None, name: str) -> list[_Candidate]:
+        """Return a parameter or a field as a candidate, unless it never has its default value."""
+        if kind is None:
             is_default = partial(_is_default_argument, self._parameters[name])
-            return [self._arguments] if _holds(is_default, self._arguments[name]) else []
-        models = (each for each in self._models if each.__class__.__name__ == owner)
-        return [each for each in models if _holds(partial(_has_default_field, name), each)]
+            holders = [id(self._arguments)] if _holds(is_default, self._arguments[name]) else []
+        else:
+            models = (each for each in self._models if each.__class__ is kind)
+            holders = [id(it) for it in models if _holds(partial(_has_default_field, name), it)]
+        return [_Candidate(kind, name, holders)] if holders else []
 
 
-def _likely_additions(names: list[_Name]) -> Iterator[tuple[_Name, ...]]:
-    """Yield every subset of the names. A deployment usually adds few names, or adds them at the end
-    of a declaration, so such subsets come first.
-    """
-    groups: dict[str, list[_Name]] = {}
+def _omitted(names: list[_Candidate]) -> dict[int, list[str]]:
+    found: dict[int, list[str]] = {}
     for each in names:
-        groups.setdefault(each[0], []).append(each)
-    ends = ([group[start:] for start in range(len(group), -1, -1)] for group in groups.values())
-    appended = (tuple(name for end in chosen for name in end) for chosen in product(*ends))
-    by_size = (each for size in range(len(names)) for each in combinations(names, size + 1))
-    for pair in zip_longest(by_size, appended):
-        yield from filter(None, pair)
+        for holder in each.holders:
+            found.setdefault(holder, []).append(each.name)
+    return found
 
 
 def _field_names(kind: Any) -> list[str]:
@@ -151,17 +201,17 @@ def _computed_fields(kind: Any) -> list[str]:
     return list(found) if isinstance(found, dict) else []
 
 
-def _holds(is_default: Callable[[Any], bool], value: object) -> bool:
+def _holds(condition: Callable[[Any], bool], value: object) -> bool:
     try:
-        return is_default(value)
-    except Exception:  # noqa: BLE001 - a default factory can raise anything
+        return condition(value)
+    except Exception:  # noqa: BLE001 - a default factory or a validator can raise anything
         return False
 
 
 def _is_default_argument(parameter: Parameter, value: Any) -> bool:
     if parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
         return not value
-    return parameter.default is not Parameter.empty and _is_default(value, parameter.default, {})
+    return parameter.default is not Parameter.empty and _is_default(value, parameter.default)
 
 
 def _has_default_field(name: str, model: Any) -> bool:
@@ -169,7 +219,18 @@ def _has_default_field(name: str, model: Any) -> bool:
     if is_model(model):
         if name in _computed_fields(kind):  # its value follows from the other fields
             return True
-        return _is_default(getattr(model, name), kind.model_fields[name], dict(model))
+        value, declared = getattr(model, name), kind.model_fields[name]
+        if declared.is_required():
+            return False
+        # An immutable value that was never set is the default, whatever a validator made of it.
+        is_unset = name not in model.model_fields_set and declared.default_factory is None
+        is_validated = declared.validate_default or kind.model_config.get("validate_default")
+        if is_unset and is_validated and isinstance(value, str | Number | Enum):
+            return True
+        default = _declared_default(declared, dict(model))
+        return is_same_value(value, default) or is_same_value(
+            value, _converter(kind, name)(default)
+        )
     (field,) = (each for each in fields(model) if each.name == name)
     if field.default_factory is not MISSING:
         default = field.default_factory()
@@ -177,7 +238,14 @@ def _has_default_field(name: str, model: Any) -> bool:
         return False
     else:
         default = _column_default(kind, name, field.default)
-    return _is_default(getattr(model, name), default, {})
+    return _is_default(getattr(model, name), default)
+
+
+@lru_cache(maxsize=1024)
+def _converter(kind: Any, name: str) -> Any:
+    """Return a function that converts a value to the type of a pydantic model's field."""
+    annotation = kind.model_fields[name].rebuild_annotation()
+    return sys.modules["pydantic"].TypeAdapter(annotation).validate_python
 
 
 def _column_default(kind: type, name: str, declared: object) -> object:
@@ -190,21 +258,23 @@ def _column_default(kind: type, name: str, declared: object) -> object:
     return default.arg if default is not None and default.is_scalar else None
 
 
-def _is_default(value: object, default: Any, siblings: dict[str, Any]) -> bool:
-    """Compare a value with a default, which pydantic's `Field` or FastAPI's `Query` may wrap.
-
-    A default factory of pydantic can take the model's other fields, `siblings`.
-    """
+def _is_default(value: object, default: Any) -> bool:
+    """Compare a value with a default, which pydantic's `Field` or FastAPI's `Query` may wrap."""
     if hasattr(default.__class__, "get_default") and hasattr(default.__class__, "is_required"):
         if default.is_required():
             return False
-        takes_siblings = getattr(default, "default_factory_takes_validated_data", False)
-        options = {"validated_data": siblings} if takes_siblings else {}
-        default = default.get_default(call_default_factory=True, **options)
+        default = _declared_default(default, {})
         # pydantic converts a given value to the field's type, but does not convert the default.
         if type(value) is float and type(default) is int:
             return value == default
     return is_same_value(value, default)
+
+
+def _declared_default(field: Any, siblings: dict[str, Any]) -> object:
+    """Return a pydantic field's default, whose factory can take the model's other fields."""
+    takes_siblings = getattr(field, "default_factory_takes_validated_data", False)
+    options = {"validated_data": siblings} if takes_siblings else {}
+    return field.get_default(call_default_factory=True, **options)
 
 
 def _flattened(values: Iterable[Any]) -> Iterator[Any]:
@@ -212,16 +282,28 @@ def _flattened(values: Iterable[Any]) -> Iterator[Any]:
         yield from _flattened(each) if type(each) in (tuple, list) else [each]
 
 
-def _lists_fields(key: str, value: Any) -> bool:
+def _lists_fields(key: str, value: Any, *, is_dump: bool) -> bool:
     kind = value.__class__
     if is_model(value):
-        shown = [name for name, each in kind.model_fields.items() if each.repr]
+        declared = kind.model_fields.items()
+        shown = [{name, it.serialization_alias or name} for name, it in declared if it.repr]
     elif is_dataclass(kind):
-        shown = [each.name for each in fields(kind) if each.repr]
+        shown = [{each.name} for each in fields(kind) if each.repr]
     else:
-        shown = list(getattr(kind, "_fields", ())) if isinstance(value, tuple) else []
-    if shown and all(f'"{name}":' in key or f"'{name}':" in key for name in shown):
+        shown = (
+            [{each} for each in getattr(kind, "_fields", ())] if isinstance(value, tuple) else []
+        )
+    if not shown:
+        return False
+
+    def has_all(*forms: str) -> bool:
+        return all(any(form % it in key for it in names for form in forms) for names in shown)
+
+    if has_all('"%s":', "'%s':"):
         return True
-    if shown and all(f"{name}=" in key for name in shown):
-        return str(value) in key or repr(value) in key
-    return False
+    if not is_dump:
+        return has_all("%s=") and (str(value) in key or repr(value) in key)
+    if has_all("%s=", "('%s',", '["%s",'):
+        return True
+    values = value.model_dump().values() if is_model(value) else astuple(value)
+    return repr(tuple(values)) in key or repr(list(values)) in key

@@ -7,7 +7,7 @@ from kvraft_client._async.elections import LEADER_PREFIX
 from kvraft_client.access import Grant
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.fences import as_lock_name
-from kvraft_client.idempotency.requests import SAFE, run_name
+from kvraft_client.idempotency.requests import NO_KEY, SAFE, run_name
 from kvraft_client.marks import MARKER_PREFIX, marker_of
 from kvraft_client.needed_grants import RUNS_LOCKS, of_marker, of_records
 from kvraft_client.schedules import Schedule
@@ -20,7 +20,8 @@ _PATTERN = re.compile(r"[{<*]|(?<=/):")
 def of_middleware(route: str) -> list[Grant]:
     """Return the middleware's grants for a route such as `POST /orders` or `POST /orders/*`.
 
-    The records of `/orders/7` lie among those of `/orders`, so no grant can separate them.
+    The path in a record's key is followed by a slash and a hexadecimal hash. The records of
+    `/orders/7` therefore lie among those of `/orders`, and no grant can separate them.
     """
     found = _ROUTE.fullmatch(route)
     if found is None or re.search("[?#]", route):
@@ -46,7 +47,7 @@ def of_middleware(route: str) -> list[Grant]:
         if is_prefix:
             grants += of_records(MARKER_PREFIX + f"{method} {each}".encode())
         else:
-            grants += _of_runs(run_name(method, each))
+            grants += _of_requests(as_lock_name(run_name(method, each)))
     return grants
 
 
@@ -81,6 +82,15 @@ def _of_schedule(scheduler: str, name: str) -> list[Grant]:
     if not name:
         raise InvalidRequest("the name of a schedule cannot be empty")
     return Schedule(f"{scheduler}/{name}").grants()
+
+
+def _of_requests(name: bytes) -> list[Grant]:
+    hashes = [
+        Grant(verb, marker_of(name, start), marker_of(name, end))
+        for start, end in ((b"0", b":"), (b"a", b"g"))
+        for verb in ("read", "write")
+    ]
+    return [*hashes, *of_records(marker_of(name, NO_KEY.encode()))]
 
 
 def _of_runs(name: str) -> list[Grant]:

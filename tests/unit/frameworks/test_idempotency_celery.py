@@ -8,7 +8,7 @@ from celery import Celery
 from celery.exceptions import Retry
 
 from kvraft_client import KeyReused
-from kvraft_client.idempotency import Runs, Unfinished, idempotent
+from kvraft_client.idempotency import Runs, StillRunning, Unfinished, idempotent
 
 LIMIT_S = 60.0
 
@@ -121,8 +121,8 @@ def test_a_retry_that_arrives_before_the_first_attempt_has_ended(node, waiting, 
     assert retries[0].result() == server
 
 
-@pytest.mark.parametrize("wait", [None, 0])
-def test_other_arguments_are_refused_if_the_first_attempt_succeeds(node, waiting, wait):
+@pytest.mark.parametrize(("wait", "error"), [(None, KeyReused), (0, StillRunning)])
+def test_other_arguments_are_refused_once_the_first_attempt_succeeds(node, waiting, wait, error):
     @idempotent("mail", key="order", retry=ConnectionRefusedError, wait=wait)
     def mail(order, server):
         others.append(pool.submit(mail, order, "backup"))
@@ -132,4 +132,6 @@ def test_other_arguments_are_refused_if_the_first_attempt_succeeds(node, waiting
     others = []
     with ThreadPoolExecutor(1) as pool:
         assert mail("17", "first") == "first"
-    assert [type(each.exception()) for each in others] == [KeyReused]
+    assert [type(each.exception()) for each in others] == [error]
+    with pytest.raises(KeyReused):
+        mail("17", "backup")

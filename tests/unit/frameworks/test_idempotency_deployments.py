@@ -2,12 +2,13 @@
 
 import json
 from collections import deque
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import astuple, dataclass, field, make_dataclass
 from decimal import Decimal
-from enum import StrEnum
+from enum import Enum, StrEnum
 from inspect import Parameter, Signature
 from itertools import count
 from typing import Any, NamedTuple
+from urllib.parse import urlencode
 
 import pytest
 from fastapi import Query
@@ -21,10 +22,11 @@ from pydantic import (
     SecretStr,
     computed_field,
     create_model,
+    field_validator,
 )
 
 from kvraft_client import KeyReused, MisleadingUse
-from kvraft_client.idempotency import Unfinished, idempotent, signatures
+from kvraft_client.idempotency import Unfinished, idempotent
 
 KEYS = count()
 BOTH_RELEASES = pytest.mark.parametrize("has_names", [True, False], ids=["new", "of 0.4.0"])
@@ -302,7 +304,7 @@ def test_another_class_with_more_fields_is_another_value(node):
         charge("17", create_model("Refund", __base__=Line, reason=(str, ""))(sku="a"))
 
 
-def test_a_wide_model_in_a_record_without_names(kv, monkeypatch):
+def test_a_wide_model_in_a_record_without_names(kv):
     def wide(numbers, **values):
         return next_line(**{f"field{each}": (int, 0) for each in numbers})(sku="a", **values)
 
@@ -311,9 +313,89 @@ def test_a_wide_model_in_a_record_without_names(kv, monkeypatch):
     drop_names(kv)
     assert charge("17", wide([*before, *range(100, 110)])) == "first"
     assert charge("17", wide(sorted([*before, 7]))) == "first"
-    monkeypatch.setattr(signatures, "SEARCH_S", 0.01)
-    with pytest.raises(KeyReused):  # and does not try all 2**40 subsets
+    with pytest.raises(KeyReused, match="cut short"):  # and does not try all 2**40 subsets
         charge("17", wide(before, field2=1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prices", [(1, 1), (Decimal("1.0"), Decimal("1.00"))], ids=str)
+@pytest.mark.parametrize("position", [2, 99], ids=["inserted", "appended"])
+def test_three_models_gain_a_field_in_a_record_without_names(kv, position, prices):
+    def order(is_new):
+        def model(name, size, **required):
+            names = [f"field{each}" for each in range(size)]
+            names[position:position] = ["new"] * is_new
+            return create_model(name, **required, **dict.fromkeys(names, (str | None, None)))
+
+        item, address = model("Item", 8, price=(Any, ...)), model("Address", 6)
+        items = [item(price=prices[is_new]) for _ in range(100)]
+        return model("Order", 12, items=(list[item], ...), to=(address, ...))(
+            items=items, to=address()
+        )
+
+    deploy(lambda order, cart: "first")("17", order(is_new=False))
+    drop_names(kv)
+    assert deploy(lambda order, cart: "second")("17", order(is_new=True)) == "first"
+
+
+def test_a_record_without_names_tells_classes_apart_only_with_a_decimal_or_a_set(kv):
+    charge = deploy(lambda order, what: "first")
+    before = create_model("Charge", amount=(Any, ...))
+    other = create_model("Refund", __base__=before, full=(bool, True))
+    for key, amount in ("17", 1), ("18", Decimal(1)):
+        charge(key, before(amount=amount))
+        drop_names(kv, key)
+    assert charge("17", other(amount=1)) == "first"
+    with pytest.raises(KeyReused, match=r"another request\. The first"):
+        charge("18", other(amount=Decimal(1)))
+
+
+@BOTH_RELEASES
+def test_two_classes_with_the_same_name(first):
+    other = create_model("Line", size=(int, 1), note=(str, ""))()
+    first(lambda order, lines: "first", "17", [Line(sku="a"), other])
+    charge, line = deploy(lambda order, lines, tip=0: "second"), next_line(note=(str, ""))
+    assert charge("17", [line(sku="a"), other]) == "first"
+    with pytest.raises(KeyReused):
+        charge("17", [line(sku="a", note="gift"), other])
+
+
+@BOTH_RELEASES
+@pytest.mark.parametrize(
+    ("kind", "default", "changed"),
+    [(Decimal, "0.00", "0.01"), (Decimal, 0, 1), (Enum("Unit", {"A": "a", "B": "b"}), "a", "b")],
+)
+def test_a_default_that_pydantic_converts(first, kind, default, changed):
+    def line(default):
+        return next_line(fee=(kind, Field(default, validate_default=True)))(sku="a")
+
+    first(lambda order, line: "first", "17", Line(sku="a"))
+    charge, new = deploy(lambda order, line: "second"), line(default)
+    assert charge("17", new) == "first"
+    assert charge("17", new.model_validate_json(new.model_dump_json())) == "first"
+    with pytest.raises(KeyReused):
+        charge("17", type(new)(sku="a", fee=changed))
+    first(lambda order, line: "first", "18", new, key="18")
+    with pytest.raises(KeyReused):
+        charge("18", line(changed))
+
+
+@BOTH_RELEASES
+def test_a_default_that_a_validator_converts(first):
+    first(lambda order, line: "first", "17", Line(sku="a"))
+    line = next_line(
+        unit=(str, Field("kg", validate_default=True)),
+        __validators__={"upper": field_validator("unit")(lambda value: value.upper())},
+    )
+    assert deploy(lambda order, line: "second")("17", line(sku="a")) == "first"
+
+
+def test_a_dictionary_and_variadic_options_are_compared_as_they_are(node):
+    deploy(lambda order, line, **options: "first")("17", {"sku": "a"}, unit="kg")
+    with pytest.raises(KeyReused):
+        deploy(lambda order, line, **options: "second")("17", {"sku": "a", "note": None}, unit="kg")
+    with pytest.raises(KeyReused):
+        deploy(lambda order, line, unit="kg", **options: "second")("17", {"sku": "a"}, unit="kg")
 
 
 # -- The refusal and the warning
@@ -358,6 +440,15 @@ class Pair(NamedTuple):
         (lambda order: f"shop/{order}", Line(sku="a")),
         (lambda order: repr(order["line"]), {"line": Line(sku="a")}),
         (lambda order: order.model_dump_json(), Line(sku="a")),
+        (
+            lambda order: order.model_dump_json(by_alias=True),
+            next_line(unit_price=(int, Field(1, alias="unitPrice")))(sku="a"),
+        ),
+        (lambda order: sorted(order.model_dump().items()), Line(sku="a")),
+        (lambda order: urlencode(order.model_dump()), Line(sku="a")),
+        (lambda order: tuple(order.model_dump().values()), Line(sku="a")),
+        (lambda order: f"shop/{astuple(order)}", Seat(1)),
+        (astuple, Seat(1)),
     ],
 )
 def test_a_key_that_lists_fields_gets_a_warning(node, key, value):
@@ -365,6 +456,15 @@ def test_a_key_that_lists_fields_gets_a_warning(node, key, value):
         assert deploy(lambda order, day=1: "first", key=key)(value) == "first"
 
 
-def test_a_key_that_is_built_from_chosen_fields_gets_no_warning(node, recwarn):
-    deploy(lambda order: "first", key=lambda order: f"id={order.id}&row={order.row}")(Seat(1))
+@pytest.mark.parametrize(
+    "key",
+    [
+        lambda order: f"id={order.id}&row={order.row}",
+        lambda order: f"{order.id}",
+        lambda order: (order.id, order.row),
+        lambda order: astuple(order)[0],
+    ],
+)
+def test_a_key_that_is_built_from_chosen_fields_gets_no_warning(node, recwarn, key):
+    deploy(lambda order: "first", key=key)(Seat(1))
     assert [each for each in recwarn if each.category is MisleadingUse] == []

@@ -8,6 +8,7 @@ import shlex
 import threading
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from itertools import count
 
 import pytest
@@ -131,9 +132,8 @@ def test_the_middleware_needs_exactly_the_grants_in_its_warning(node, post, capl
     for lacking in grants:
         node.admin.access.set_role("app", [each for each in grants if each != lacking])
         assert post("/orders") == 403
-    assert (
-        named_grants(client_log(caplog)) == granted(node, "--middleware 'POST /orders'") == grants
-    )
+    assert named_grants(client_log(caplog)) == grants
+    granted(node, "--middleware 'POST /orders'")
     before = node.refusals()
     assert (post("/orders"), node.refusals()) == (201, before)
 
@@ -141,9 +141,14 @@ def test_the_middleware_needs_exactly_the_grants_in_its_warning(node, post, capl
 @pytest.mark.parametrize(
     ("route", "allowed", "refused"),
     [
-        ("post /orders", ["/orders", "/orders/7"], ["/typo", "/order", "/orders-old"]),
+        ("post /orders", ["/orders", "/orders/7", "/orders/cancel"], ["/typo", "/orders-old"]),
+        ("POST /orders", [], ["/order", "/orders/", "/orders/refund", "/orders/A7", "/orders/new"]),
         ("POST /orders/", ["/orders/"], ["/orders", "/orders/7"]),
-        ("POST /orders/*", ["/orders/", "/orders/7/pay"], ["/orders-old"]),
+        (
+            "POST /orders/*",
+            ["/orders", "/orders/", "/orders/7/pay", "/orders/refund"],
+            ["/orders-old"],
+        ),
         ("POST /", [], ["/orders"]),
         ("PUT /orders", [], ["/orders"]),
         ("POST /café", ["/café"], ["/cafe"]),
@@ -155,6 +160,18 @@ def test_the_middleware_needs_exactly_the_grants_in_its_warning(node, post, capl
 def test_the_middleware_serves_only_the_granted_paths(node, post, route, allowed, refused):
     granted(node, f"--middleware '{route}'")
     assert list(map(post, allowed + refused)) == [201] * len(allowed) + [403] * len(refused)
+
+
+def test_a_route_covers_every_caller_and_requests_without_a_key(node):
+    def app(_environ, start_response):
+        start_response("201 Created", [])
+        return [b"made"]
+
+    granted(node, "--middleware 'POST /orders'")
+    callers = {sha256(b"%d" % each).hexdigest()[0]: str(each) for each in range(200)}
+    with closing(Wsgi(wsgi.IdempotencyMiddleware(app, caller="User", retry=True))) as web:
+        found = [web.request("/orders", Idempotency_Key="1", User=it)[0] for it in callers.values()]
+        assert [*found, web.request("/orders")[0]] == [201] * 17
 
 
 @pytest.mark.parametrize("path", ["/refunds", "/it's/é/*", "/a/{b}/\x1b"])

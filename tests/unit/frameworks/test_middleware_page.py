@@ -12,6 +12,7 @@ import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
 from django.test import override_settings
+from fastapi import Depends
 from waiting import until
 from web_apps import Asgi, Wsgi, route_django
 
@@ -21,9 +22,8 @@ from kvraft_client.idempotency import asgi, wsgi
 
 PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
-FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, CORS, FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = (
-    EXAMPLES
-)
+FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, CORS, COMMIT, SCOPED = EXAMPLES[:7]
+FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = EXAMPLES[7:]
 ANN = {"Idempotency_Key": "k", "X_Api_Key": "ann"}
 
 
@@ -55,6 +55,34 @@ def serve(request, node, monkeypatch):
             return Asgi(run(DJANGO_ASGI).application)
 
     return build
+
+
+@pytest.mark.parametrize("fails", [False, True], ids=["commits", "fails"])
+@pytest.mark.parametrize("example", [COMMIT, SCOPED], ids=["in the handler", "scope"])
+def test_fastapi_replays_a_success_only_after_the_commit(node, example, fails):
+    class Session(list):
+        add = list.append
+
+        def commit(self):
+            if fails:
+                raise ConnectionError
+            rows.extend(self)
+            self.clear()
+
+    def get_session():
+        session = Session()
+        yield session
+        session.commit()
+
+    if example is SCOPED and "scope" not in signature(Depends).parameters:
+        pytest.skip("needs FastAPI 0.121")
+    rows, names = [], {"get_session": get_session, "Payment": dict}
+    exec(FASTAPI + example, names)
+    with closing(Asgi(names["app"])) as web:
+        with suppress(ConnectionError):
+            web.request("/pay", **ANN)
+        status = web.request("/pay", **ANN)[0]
+    assert (status, rows) == ((500, []) if fails else (200, [{"cents": 500}]))
 
 
 def test_a_request_that_met_an_outage_is_handled_when_repeated(serve, node, few_tries):
