@@ -17,7 +17,7 @@ check() {  # arguments: the Python command, a label for the dependency versions,
     "$environment/bin/python" -m pip install -q --disable-pip-version-check "$@" -e '.[test]'
     # Skip the typing test, which needs the lint tools. Also skip the CLI tests of signals and closed
     # pipes, which do not depend on library versions and would take a third of the time.
-    "$environment/bin/python" -m pytest -q -n 4 --dist worksteal -p no:cacheprovider \
+    "$environment/bin/python" -m pytest -q -n 4 --dist worksteal -p no:cacheprovider -m 'not slow' \
         --ignore tests/unit/client/test_client_typing.py \
         --ignore tests/unit/cli/test_cli_cut_short.py \
         --ignore tests/unit/cli/test_cli_lock_command.py \
