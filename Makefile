@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint platforms coverage chaos calls bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint platforms coverage chaos calls orders bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/compat --ignore tests/containers
@@ -86,6 +86,10 @@ chaos: ## run all chaos scenarios, then each fault and recipe separately (about 
 calls: ## run 100,000 idempotent calls while workers and leaders are killed
 	@scripts/bootstrap.sh dev
 	@KVRAFT_CALLS=100000 $(BIN)/pytest -v -s chaos/test_idempotency.py
+
+orders: ## pay 1,000 orders on Django, Celery, Redis and PostgreSQL while leaders are killed and workers replaced
+	@scripts/bootstrap.sh dev,frameworks
+	@KVRAFT_ORDERS=1000 $(BIN)/pytest -q -s tests/frameworks/test_orders.py
 
 fuzz: ## fuzz the gRPC frontend with new seeds, for 30 minutes or for MINUTES=N
 	@scripts/bootstrap.sh dev
