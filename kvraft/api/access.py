@@ -20,7 +20,7 @@ from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, denied_error, invalid, require
 from kvraft.api.logins import Logins
-from kvraft.api.needs import ANY_USER, BACKUP
+from kvraft.api.needs import ADMIN, ANY_USER, BACKUP
 from kvraft.api.requests import identity_of, no_choice
 from kvraft.core.access import BUILT_IN_ROLES, Access, User
 from kvraft.core.access_commands import (
@@ -353,7 +353,10 @@ class AccessService:
         self, context: RequestContext, command: Command, response: Response
     ) -> Response:
         """Make a change that can take rights or credentials away, and report what remains."""
-        had_admin = await self._has_permanent_admin()
+        if self._keeper.would_refuse(context, ADMIN):  # such a caller must not cause a barrier here
+            had_admin = self._node.expiries().has_permanent_admin
+        else:
+            had_admin = await self._has_permanent_admin()
         answer = await self.calls.submit(context, command)
         fields = cast("Any", response)
         result = self.calls.result_of(fields.header, answer, AccessResult)
@@ -368,13 +371,7 @@ class AccessService:
         """Return whether an enabled administrator has a credential that never expires."""
         if self._node.quorum_reachable():
             await self._keeper.catch_up()
-        access = self._node.machine.access
-        return any(
-            user.enabled
-            and any(not each.expires_unix_ms for each in user.credentials)
-            and access.rights_of(user).is_admin
-            for user in access.users.values()
-        )
+        return self._node.expiries().has_permanent_admin
 
     def _change(self, request: Any, command: AccessCommand) -> CommandCall[Any]:
         return CommandCall(_identified(request, command), self._write)

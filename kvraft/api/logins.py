@@ -71,10 +71,9 @@ class Logins:
 
     async def logout(self, gateway: Gateway, context: RequestContext) -> bool:
         """End the caller's login if it is revocable, and return whether it was."""
-        login = context.credential.login
-        if login is None or login.kind is not LoginKind.REVOCABLE:
+        if (digest := context.credential.revocable_login) is None:
             return False
-        await self._apply(gateway, context, EndLogin(login.digest))
+        await self._apply(gateway, context, EndLogin(digest))
         return True
 
     async def _derived(

@@ -193,8 +193,8 @@ class Access:
     def __init__(self, mode: Mode = Mode.OFF, revision: int = 0, next_id: int = 1) -> None:
         self.mode = mode
         self.revision = revision
-        """The number of logouts and of changes to users, roles, credentials and the mode. Whenever
-        it changes, open streams must be checked again. With 0, access control has never been used.
+        """The number of changes to users, roles, credentials and the mode. Whenever it changes,
+        open streams must be checked again. With 0, access control has never been used.
         """
         self.next_id = next_id
         """The next ID for a user or a credential."""

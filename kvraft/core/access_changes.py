@@ -8,6 +8,7 @@ from typing import NamedTuple, assert_never
 from kvraft.core.access import (
     BUILT_IN_ROLES,
     Access,
+    CommonName,
     Credential,
     CredentialKind,
     User,
@@ -116,7 +117,6 @@ def change_logins(
     if isinstance(command, EndLogin):
         if known is not None and rights is not None and known.caller.user == rights.user:
             access.logins.remove(command.digest)
-            access.end_change()
         return None
     user = None if rights is None else access.users.get(rights.user)
     if user is None or user.password is None or user.password.credential_id != caller.credential:
@@ -297,6 +297,9 @@ class _Draft:
         password = command.password
         old = user.password if password or command.remove_password else None
         kept = [each for each in user.credentials if _secret(each) not in removed and each != old]
+        # A certificate name of any kind replaces the same common name, which it includes.
+        widened = set(map(CommonName, command.add_certificates))
+        kept = [each for each in kept if each.proof not in widened]
         known = {each.proof for each in kept}
         added = [
             Credential(self._new_id(), CredentialKind.CERTIFICATE, name)

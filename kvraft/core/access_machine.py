@@ -74,9 +74,9 @@ class AccessMachine(State):
         return result
 
     def _change_logins(self, command: LoginCommand) -> AccessResult | Refused:
-        access, before = self.access, self.access.revision
+        access, before = self.access, self.access.logins.removals
         refused = change_logins(access, command, self._caller, self._unix_ms)
-        self.rights_changed |= access.revision != before
+        self.rights_changed |= access.logins.removals != before
         return refused or AccessResult(access.revision)
 
     def _remove_expired_tokens(self) -> None:

@@ -16,11 +16,13 @@ class Login(NamedTuple):
 
 
 class Logins:
-    __slots__ = ("_by_password", "_next_number", "_numbers", "table")
+    __slots__ = ("_by_password", "_next_number", "_numbers", "removals", "table")
 
     def __init__(self) -> None:
         self.table: Table[int, tuple[bytes, Login]] = Table()
         """The logins with their digests, oldest first. The keys are not part of the state."""
+        self.removals = 0
+        """The number of logins that this object has removed. It is not part of the state."""
         self._next_number = 0
         self._numbers: dict[bytes, int] = {}
         self._by_password: dict[int, OrderedDict[bytes, Login]] = {}
@@ -46,6 +48,7 @@ class Logins:
 
     def remove(self, digest: bytes) -> None:
         _, login = self.table.remove(self._numbers.pop(digest))
+        self.removals += 1
         own = self._by_password[login.caller.credential]
         del own[digest]
         if not own:

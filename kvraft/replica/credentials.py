@@ -8,6 +8,7 @@ from kvraft.core.access import Access, CommonName, Proof
 from kvraft.core.access_commands import RECOVERY, Caller, Grant, Mode, token_digest
 from kvraft.core.commands import As, BareCommand, Command, Reason
 from kvraft.core.field_checks import shown
+from kvraft.core.logins import Logins
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.core.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, Denial, Rights, lacks
@@ -125,6 +126,12 @@ class Credential(NamedTuple):
         """
         return cls("certificate", (*map(CommonName, common[-1:]), *others, *common[:1]))
 
+    @property
+    def revocable_login(self) -> bytes | None:
+        """The digest of the token, if it belongs to a login that a logout can end."""
+        login = self.login
+        return login.digest if login is not None and login.kind is LoginKind.REVOCABLE else None
+
     def for_new_call(self, access: Access, unix_ms: UnixClock) -> "Credential":
         """Return this stored login for one call, which a timed login admits if it is valid now."""
         assert self.login is not None, "other credentials have no state"
@@ -210,7 +217,7 @@ ANONYMOUS_PERMIT: Final = Permit()
 
 
 class Permits(Generic[T]):
-    """Checks open streams again whenever rights change or a token expires."""
+    """Checks open streams again whenever rights change, a token expires or a login ends."""
 
     def __init__(self, unix_ms: UnixClock, end: Callable[[T, Refused], None]) -> None:
         """`end` must close a stream that has lost its right."""
@@ -220,12 +227,18 @@ class Permits(Generic[T]):
         """The streams that the present dry run has reported."""
         self._checked = -1
         """The access revision at which all streams were last checked."""
+        self._of_logins: dict[bytes, set[T]] = {}
+        """The streams of each revocable login. Any user can log out, so that checks only these."""
+        self._checked_logins: tuple[Logins | None, int] = (None, 0)
+        """The table of logins, and its number of removals, when these streams were last checked."""
         self.expires_unix_ms = 0
         """The earliest expiry of a stream's token, or 0."""
 
     def add(self, stream: T, permit: Permit, need: Need, machine: StateMachine) -> None:
         """Track a stream that has passed its first check, which a dry run has reported already."""
         self._streams[stream] = (permit, need)
+        if digest := permit.credential.revocable_login:
+            self._of_logins.setdefault(digest, set()).add(stream)
         if machine.access.mode is Mode.DRY_RUN:
             if permit.credential.denial(machine, need, self._unix_ms) is not None:
                 self._reported.add(stream)
@@ -235,13 +248,19 @@ class Permits(Generic[T]):
         self._check(stream, machine)
 
     def discard(self, stream: T) -> None:
-        self._streams.pop(stream, None)
+        known = self._streams.pop(stream, None)
+        if known is not None and (digest := known[0].credential.revocable_login):
+            self._of_logins[digest].discard(stream)
+            if not self._of_logins[digest]:
+                del self._of_logins[digest]
         self._reported.discard(stream)
 
     def review(self, machine: StateMachine) -> None:
         """End the streams that have lost their right. Costs nothing if nothing has changed."""
         access, expires = machine.access, self.expires_unix_ms
         if access.revision == self._checked and not (expires and expires <= self._unix_ms()):
+            if self._of_logins:
+                self._review_logins(machine)
             return
         self._checked, self.expires_unix_ms = access.revision, 0
         if access.mode is not Mode.DRY_RUN:
@@ -249,6 +268,17 @@ class Permits(Generic[T]):
         if access.mode is not Mode.OFF:
             for stream in [each for each in self._streams if each not in self._reported]:
                 self._check(stream, machine)
+
+    def _review_logins(self, machine: StateMachine) -> None:
+        access = machine.access
+        present = (access.logins, access.logins.removals)
+        if present == self._checked_logins or access.mode is Mode.OFF:
+            return
+        self._checked_logins = present
+        for digest in [each for each in self._of_logins if access.login(each) is None]:
+            for stream in self._of_logins.get(digest, set()) - self._reported:
+                if stream in self._streams:  # ending one stream can end others
+                    self._check(stream, machine)
 
     def _check(self, stream: T, machine: StateMachine) -> None:
         (credential, report), need = self._streams[stream]

@@ -40,6 +40,8 @@ class Expiries:
         """The tokens of enabled users that expire and have no successor, the earliest first."""
         admins = (user for user in users if access.rights_of(user).is_admin)
         ends = [each.expires_unix_ms for user in admins for each in user.credentials]
+        self.has_permanent_admin = 0 in ends
+        """Whether an enabled administrator has a credential that never expires."""
         self.admin_unix_ms = max(ends) if ends and all(ends) else None
         """When the last credential of an administrator expires. None if one of them never does."""
 

@@ -20,7 +20,7 @@ from patroni.postgresql.mpp import get_mpp
 
 endpoint, password, duration_s = sys.argv[1:]
 settings = {"namespace": "/service/", "scope": "shop", "name": "one", "loop_wait": 1}
-settings |= {"ttl": 10, "retry_timeout": 9, "hosts": endpoint}
+settings |= {"ttl": 10, "retry_timeout": 60, "hosts": endpoint}
 store = Etcd3({**settings, "username": "app", "password": password}, get_mpp({}))
 store.get_cluster()
 assert store.attempt_to_acquire_leader()

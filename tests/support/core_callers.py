@@ -179,14 +179,17 @@ class CallerPair(EtcdPair):
         super().__init__(limits, ACCESS_SINCE)
 
     def apply(self, commands, **timing):
-        before = self.model.access
+        before, logins = self.model.access, set(self.model.logins)
         results = super().apply(commands, **timing)
         audit = [
             (it.position, it.refused and it.refused.reason, it.is_denial, it.is_dry_run)
             for it in self.machine.audit
         ]
         assert audit == self.model.audit, commands
-        assert self.machine.rights_changed == (before.revision != self.model.access.revision)
+        if before.revision != self.model.access.revision or logins - set(self.model.logins):
+            assert self.machine.rights_changed
+        elif not any(isinstance(bare(each), a.LoginCommand) for each in commands):
+            assert not self.machine.rights_changed  # a login can also start and end in one entry
         for command, result in zip(commands, results, strict=True):
             if before.mode == Mode.ON or isinstance(bare(command), AccessCommand | a.LoginCommand):
                 self.closed[name_of(result)] += 1

@@ -261,7 +261,8 @@ class Directory:
         ]
         next_id = self.next_id
         for name in command.add_certificates:
-            if all(proof.secret != name or proof.is_common_name for proof in proofs):
+            proofs = [it for it in proofs if not (it.is_common_name and it.secret == name)]
+            if all(proof.secret != name for proof in proofs):
                 proofs.append(Proof(next_id, name))
                 next_id += 1
         if password:

@@ -122,5 +122,4 @@ class Accounts(Callers):
         login = self.logins.get(command.digest)
         if login and self.caller and login.caller.user == self.caller.caller.user:
             del self.logins[command.digest]
-            self.install(replace(self.access, revision=self.access.revision + 1))
         return AccessResult(self.access.revision)

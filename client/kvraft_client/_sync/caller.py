@@ -195,6 +195,7 @@ class Caller:
         self._logins = Probes(self._log_in)
         self._needs_login = config.credential.needs_login
         self._has_changed_token = False
+        self._logged_in_at = -inf
         self._of_old_logins: list[backend.Channel] = []
         """The extra channels that carry the tokens of earlier logins."""
         self._budget = RetryBudget()
@@ -584,7 +585,7 @@ class Caller:
         finally:
             self.close_extra(channel)
         self._use_credential(replace(credential, token=response.token))
-        self._needs_login = False
+        self._needs_login, self._logged_in_at = False, self.now()
 
     def _refresh_token(self, failure: Failure, attempts: Attempts) -> bool:
         """After a node has refused the token, look for a new token, but not twice in a row. Return
@@ -595,6 +596,9 @@ class Caller:
             return False
         if attempts.has_fresh_token or failure.outcome_of(attempts.effect) is Outcome.UNKNOWN:
             return False
+        if self._logged_in_at > attempts.token_checked_at:  # Another call has logged in meanwhile.
+            attempts.token_checked_at = self._logged_in_at
+            return True
         attempts.has_fresh_token = True
         return self._renew_token()
 

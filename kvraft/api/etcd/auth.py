@@ -53,6 +53,8 @@ from kvraft.replica.credentials import Need
 
 FIRST_REPORTS_S: Final = 4.0
 """Time for which `AuthEnable` waits for the members' reports, which they send once a second."""
+BUILT_IN_PREFIX: Final = "kvraft:"
+"""Marks a built-in role while an ordinary role has the same name."""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
 NOT_ENABLED: Final = etcd_wording(_FAILED, "authentication is not enabled")
@@ -198,7 +200,10 @@ class AuthService:
     ) -> Any:
         await self._protect_root(context, request.name, request.role)
         name, role = _given(request.name, NO_USER), request.role
-        command: AccessCommand = ChangeUser(name, revoke_roles=(role,))
+        stored = role
+        if role.startswith(BUILT_IN_PREFIX):
+            stored = _found(await self._access(context), role) or role
+        command: AccessCommand = ChangeUser(name, revoke_roles=(stored,))
         if role in BUILT_IN_ROLES and await self._has_etcd_identities(context):
             command = RevokeEtcdRole(name, role)
         return await self._apply(context, command, pb.AuthUserRevokeRoleResponse())
@@ -209,9 +214,10 @@ class AuthService:
         def need(_machine: StateMachine, rights: Rights) -> Denial | None:
             return None if rights.is_admin or rights.user == request.name else lacks(rights, ADMIN)
 
-        if (user := (await self._access(context, need)).users.get(request.name)) is None:
+        access = await self._access(context, need)
+        if (user := access.users.get(request.name)) is None:
             raise EtcdError(NO_USER, Reason.USER_NOT_FOUND)
-        return self._with_header(pb.AuthUserGetResponse(roles=_shown(user.roles)))
+        return self._with_header(pb.AuthUserGetResponse(roles=_shown(access, user.roles)))
 
     async def UserList(self, _request: object, context: RequestContext) -> Any:
         users = (await self._access(context)).users
@@ -275,8 +281,8 @@ class AuthService:
 
     async def RoleList(self, _request: object, context: RequestContext) -> Any:
         """List the roles that are not built in, so that a new cluster has none, as in etcd."""
-        roles = (await self._access(context)).roles
-        return self._with_header(pb.AuthRoleListResponse(roles=_shown(roles)))
+        access = await self._access(context)
+        return self._with_header(pb.AuthRoleListResponse(roles=_shown(access, access.roles)))
 
 
 def _given(name: str, if_empty: Wording) -> str:
@@ -289,13 +295,16 @@ def _stored(role: str) -> str:
     return role_of_etcd(_given(role, NO_ROLE))
 
 
-def _shown(roles: Iterable[str]) -> list[str]:
-    return sorted(set(map(role_for_etcd, roles)))
+def _shown(access: Access, roles: Iterable[str]) -> list[str]:
+    """Return etcd's names for stored roles. A built-in role yields its name to another."""
+    hidden = {name for name in BUILT_IN_ROLES if role_of_etcd(name) in access.roles}
+    return sorted(BUILT_IN_PREFIX + it if it in hidden else role_for_etcd(it) for it in roles)
 
 
 def _found(access: Access, name: str) -> str | None:
     """Return the stored role that a name means, or None if that role does not exist."""
     if role_of_etcd(name) in access.roles:
         return role_of_etcd(name)
-    is_granted = name in BUILT_IN_ROLES and any(name in it.roles for it in access.users.values())
-    return name if is_granted else None
+    role = name.removeprefix(BUILT_IN_PREFIX)
+    is_granted = role in BUILT_IN_ROLES and any(role in it.roles for it in access.users.values())
+    return role if is_granted else None

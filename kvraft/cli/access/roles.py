@@ -33,14 +33,24 @@ Middleware = Annotated[
     _names_option(
         "--middleware",
         "The grants of the Idempotency-Key middleware for a method and a path, such as 'POST "
-        "/orders'. Unless the path ends in /, they include the paths below it.",
+        "/orders'. They include the paths below it whose next segment starts with 0-9 or a-f. "
+        "'POST /orders/*' grants /orders and all paths below it.",
         "ROUTE",
     ),
 ]
 Idempotent = Annotated[
-    list[str] | None, _names_option("--idempotent", "The grants of @idempotent(NAME).")
+    list[str] | None,
+    _names_option(
+        "--idempotent", "The grants of @idempotent(NAME), and of all names that start with NAME/."
+    ),
 ]
-Once = Annotated[list[str] | None, _names_option("--once", "The grants of kv.once(NAME).")]
+Once = Annotated[
+    list[str] | None,
+    _names_option(
+        "--once",
+        "The grants of kv.once(NAME). They include the records of names that start with NAME/.",
+    ),
+]
 Election = Annotated[
     list[str] | None, _names_option("--election", "The grants of kv.election(NAME).")
 ]

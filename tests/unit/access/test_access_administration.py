@@ -98,3 +98,11 @@ async def test_a_node_that_has_not_applied_the_switch_confirms_no_member(monkeyp
 
         closed.node.submit = answer_early
         assert (await closed.call(*switch)).response.pending_members == [closed.node.name]
+
+
+async def test_a_change_by_a_user_without_the_right_causes_no_read_barrier():
+    async with closed_node() as closed:
+        barriers, barrier = [], closed.node.read_barrier
+        closed.node.read_barrier = lambda *given: barriers.append(barrier(*given))
+        reply = await closed.call("in-process", ACCESS + "RemoveUser", {"name": "admin"}, "nobody")
+        assert (reply.code, barriers) == ("PERMISSION_DENIED", [])

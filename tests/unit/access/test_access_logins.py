@@ -13,6 +13,7 @@ from kvraft.core.access_commands import ChangeUser, DeleteUser, SetRole, token_d
 from kvraft.core.commands import Put
 from kvraft.etcd import lease_pb2 as etcd_lease_pb2
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
+from kvraft.replica.credentials import Permits
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2, watch_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
@@ -126,6 +127,19 @@ async def test_a_logout_ends_one_login_with_its_streams_and_no_other(ttl_s):
         assert [(await next_of(each)).code for each in watches[1:]] == ["OK"] * 2
 
 
+async def test_a_logout_checks_only_the_streams_of_that_login(monkeypatch):
+    async with node_with(None) as node:
+        secrets = [await node.login(revocable=each) for each in (True, True, False)]
+        watches, checked = [await node.watch(each) for each in secrets], []
+        await node.closed.apply(Put(b"other", b""))
+        check = Permits._check
+        monkeypatch.setattr(Permits, "_check", lambda *given: checked.append(check(*given)))
+
+        await node.do(ACCESS + "Logout", {}, secrets[0])
+
+        assert ((await next_of(watches[0])).code, len(checked)) == (REFUSED, 1)
+
+
 async def test_a_logout_does_not_revoke_a_token():
     async with node_with(None) as node:
         assert not (await node.do(ACCESS + "Logout", {}, token("editor"))).ended
@@ -213,6 +227,7 @@ async def test_open_streams_outlast_the_lifetime_but_not_the_password(end):
         secret = await node.login()
         grant = await node.do("/kvraft.v1.LeaseService/Grant", {"ttl_ms": 600_000}, secret)
         renewal = lease_pb2.KeepAliveRequest(lease_id=grant.lease_id)
+        piped_renewal = kv_pb2.PipelineRequest(calls=[{"id": 1, "keep_alive": renewal}])
         etcd_renewal = etcd_lease_pb2.LeaseKeepAliveRequest(ID=grant.lease_id)
         watch, pipeline = await node.watch(secret), await node.duplex(PIPELINE, secret)
         watches = await node.duplex("/etcdserverpb.Watch/Watch", secret)
@@ -225,7 +240,8 @@ async def test_open_streams_outlast_the_lifetime_but_not_the_password(end):
 
         assert await node.answers(secret) == {REFUSED}
         assert not (await watches(etcd_watch())).response.canceled
-        assert not (await pipeline(piped_put())).response.replies[0].HasField("error")
+        assert not (await pipeline(piped_renewal)).response.replies[0].HasField("error")
+        await node.closed.apply(Put(b"app/k", b"1"))
         assert len((await watches()).response.events) == 1
         assert (await next_of(watch)).code == (await keepalive(renewal)).code == "OK"
         assert (await etcd_keepalive(etcd_renewal)).response.TTL == 600
@@ -233,7 +249,7 @@ async def test_open_streams_outlast_the_lifetime_but_not_the_password(end):
         await node.closed.apply(end)
 
         assert "invalid auth token" in (await watches()).response.cancel_reason
-        assert (await pipeline(piped_put())).response.replies[0].HasField("error")
+        assert (await pipeline(piped_renewal)).response.replies[0].HasField("error")
         ends = [await next_of(watch), await keepalive(renewal), await etcd_keepalive(etcd_renewal)]
         assert [each.code for each in ends] == [REFUSED] * 3
 

@@ -4,9 +4,12 @@ import asyncio
 import io
 import json
 import shlex
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 
 import grpc
@@ -108,6 +111,30 @@ def test_the_asyncio_client_logs_in_again_without_a_failed_call(node, expire):
             return kv.metrics().watch_resumes
 
     assert asyncio.run(work()) == 0
+
+
+def test_busy_threads_log_in_again_without_a_failed_call(node, expire):
+    kv, done, stop = node.client(**LOGIN, exactly_once=False), [0] * 8, threading.Event()
+
+    def count(number):
+        while not stop.is_set():
+            done[number] = int(kv.update(f"shop/{number}", "value += 1").entry.value)
+
+    def goes_on(before):
+        assert [each.exception() for each in threads if each.done()] == []
+        return all(now > then + 2 for now, then in zip(done, before, strict=True))
+
+    for number in range(len(done)):
+        kv.put(f"shop/{number}", "0")
+    with ThreadPoolExecutor(len(done)) as pool, ExitStack() as stack:
+        stack.callback(stop.set)
+        threads = [pool.submit(count, number) for number in range(len(done))]
+        for _ in range(10):
+            expire()
+            until(partial(goes_on, list(done)), TIMEOUT_S)
+
+    assert [each.exception() for each in threads] == [None] * len(done)
+    assert [int(each.value) for each in kv.list("shop/")] == done
 
 
 # -- Creating tokens

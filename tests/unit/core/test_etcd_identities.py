@@ -50,6 +50,13 @@ def test_a_common_name_cannot_take_a_certificate_from_another_user(machine):
     assert user_of(machine, "reader") is None
 
 
+def test_a_certificate_name_replaces_the_users_equal_common_name(machine):
+    by(machine, ADA, AddEtcdUser("reader"), ChangeUser("reader", add_certificates=("reader",)))
+    user = machine.access.users["reader"]
+    assert (user.certificates, user.common_names) == (("reader",), ())
+    assert user_of(machine, "reader") == user_of(machine, "nobody", "reader") == "reader"
+
+
 @pytest.mark.parametrize("name", ["viewer", "operator", "admin"])
 def test_a_role_with_the_name_of_a_built_in_role_is_ordinary(machine, name):
     role = role_of_etcd(name)

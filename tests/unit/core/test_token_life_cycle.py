@@ -168,6 +168,7 @@ def test_a_logout_ends_one_login_of_the_callers_user(machine):
     assert (machine.access.revision, machine.access.by_proof(secret(1))) == (revision, None)
     by(machine, alice, EndLogin(secret(1)))
     assert (logins(machine, [1, 2]), machine.rights_changed) == ([2], True)
+    assert machine.access.revision == revision
     assert machine.access.rights(alice) is not None
 
 

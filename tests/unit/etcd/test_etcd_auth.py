@@ -246,6 +246,24 @@ async def test_of_the_built_in_roles_only_operator_can_be_granted(store):
     assert await store.call("kv/range", bob, **keys("z")) == DENIED
 
 
+async def test_a_built_in_role_has_another_name_while_an_ordinary_role_has_its_own(store):
+    root, _ann, bob = await store.close()
+    await apply(store, As(RECOVERY, ChangeUser("bob", grant_roles=("viewer",))))
+    await store.do("auth/role/add", root, name="viewer")
+    await store.do("auth/user/grant", root, user="bob", role="viewer")
+
+    assert (await store.do("auth/user/get", bob, name="bob"))["roles"] == [
+        "kvraft:viewer",
+        "viewer",
+    ]
+    built_in = await store.do("auth/role/get", bob, role="kvraft:viewer")
+    assert built_in["perm"] == [keys("\0", "\0")]
+    assert "perm" not in await store.do("auth/role/get", bob, role="viewer")
+    await store.do("auth/user/revoke", root, name="bob", role="kvraft:viewer")
+    assert (await store.do("auth/user/get", bob, name="bob"))["roles"] == ["viewer"]
+    assert await store.call("kv/range", bob, **keys("z")) == DENIED
+
+
 async def test_before_cluster_version_6_names_keep_their_old_meaning(store, monkeypatch):
     await store.do("auth/user/add", name="new")
     monkeypatch.setattr("kvraft.api.etcd.auth.LIFE_CYCLES_SINCE", store.node.machine.version + 1)
