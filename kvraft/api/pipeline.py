@@ -323,7 +323,10 @@ class PipelineStream:
         timeout = given.timeout_ms / 1000 if given.timeout_ms else None
         own = self._context
         name = self._traffic.piped[kind].name
-        context = RequestContext(own.caller, own.cluster, now, timeout, (), own.credential, name)
+        credential = own.credential
+        if credential.login is not None and kind != "keep_alive":
+            credential = gateway.admitted(credential)  # only keepalives outlast a login
+        context = RequestContext(own.caller, own.cluster, now, timeout, (), credential, name)
         call.work = work = self._begin[kind](getattr(given, kind))
         if isinstance(work, CommandCall):
             gateway.submit(context, work.command, call.finish)

@@ -240,6 +240,7 @@ async def test_open_streams_outlast_the_lifetime_but_not_the_password(end):
 
         assert await node.answers(secret) == {REFUSED}
         assert not (await watches(etcd_watch())).response.canceled
+        assert "log in again" in (await pipeline(piped_put())).response.replies[0].error.message
         assert not (await pipeline(piped_renewal)).response.replies[0].HasField("error")
         await node.closed.apply(Put(b"app/k", b"1"))
         assert len((await watches()).response.events) == 1
