@@ -148,7 +148,9 @@ def _limit_rows(kind: type) -> Iterator[list[str]]:
         yield [code(field.name), _amount(field.name, field.default), description]
 
 
-def _amount(name: str, value: float) -> str:
+def _amount(name: str, value: float | None) -> str:
+    if value is None:
+        return "unlimited"
     if name.endswith("bytes"):
         for unit, size in ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10):
             if value >= size and 2 * value % size == 0:
