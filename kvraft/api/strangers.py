@@ -5,13 +5,16 @@ each call is a `Claim`, which counts against an `Allowance` for as long as its c
 The node adds the use of the allowances to its own limits, so strangers take no room from users.
 
 A full allowance never refuses the newcomer, which may be a probe, a login, or a user whose token
-this node does not know yet. It evicts the oldest claim of the address that holds the most.
+this node does not know yet. It evicts the oldest claim of the address that holds the most. An
+address's recent evictions count as held, so that strangers who keep returning give way first.
 """
 
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import cache
+from math import inf
+from time import monotonic
 from typing import Final
 
 from kvraft.api.audit import Event
@@ -27,6 +30,10 @@ MODEST_CLAIMS: Final = 4
 """Addresses with up to this many connections or calls count as equal, and give way last."""
 MODEST_BYTES: Final = 64 << 10
 """The same threshold for buffered bytes."""
+FORGET_S: Final = 60.0
+"""An allowance forgets all evictions after this long without another."""
+REMEMBERED_SOURCES: Final = 4_096
+"""Maximum number of addresses whose evictions an allowance remembers."""
 REVIEW_S: Final = 1.0
 """Interval at which the node judges all claims again, and writes evictions to the audit log."""
 REVIEWED_AT_ONCE: Final = 2_000
@@ -40,9 +47,10 @@ class _Share:
 
     __slots__ = ("claims", "used")
 
-    def __init__(self) -> None:
+    def __init__(self, evictions: int) -> None:
         self.claims: OrderedDict[Claim, None] = OrderedDict()
-        self.used = 0
+        self.used = evictions
+        """The sum of the claims, and of the address's evictions before it held any of them."""
 
 
 class Allowance:
@@ -59,6 +67,9 @@ class Allowance:
         self._shares: dict[str, _Share] = {}
         self._crowding: dict[str, _Share] = {}
         """The shares that are larger than `modest`."""
+        self._evicted: OrderedDict[str, int] = OrderedDict()
+        """The number of recent evictions by address, with the latest address last."""
+        self._evicted_at = -inf
         self._is_due = False
 
     def record(self, claim: "Claim", amount: int) -> None:
@@ -66,18 +77,21 @@ class Allowance:
         before, source = self._amounts.get(claim, 0), claim.source
         if amount == before:
             return
-        share = self._shares.get(source) or self._shares.setdefault(source, _Share())
+        if (share := self._shares.get(source)) is None:
+            if monotonic() - self._evicted_at > FORGET_S:
+                self._evicted.clear()
+            share = self._shares[source] = _Share(self._evicted.get(source, 0))
         self.used += amount - before
         share.used += amount - before
         if amount:
             self._amounts[claim], share.claims[claim] = amount, None
         else:
             del self._amounts[claim], share.claims[claim]
-        if share.used > self._modest:
+        if share.claims and share.used > self._modest:
             self._crowding[source] = share
         else:
             self._crowding.pop(source, None)
-        if not share.used:
+        if not share.claims:
             del self._shares[source]
         if self.used > self.limit and not self._is_due:
             self._is_due = True
@@ -94,15 +108,24 @@ class Allowance:
     def make_room(self, newcomer: "Claim | None" = None) -> bool:
         """Evict one claim, but not `newcomer`. Return False if there is no other claim."""
         while len(self._amounts) > (newcomer in self._amounts):
-            largest = max(self._crowding.values(), key=lambda share: share.used, default=None)
+            others = (
+                it for it in self._crowding.values() if len(it.claims) > (newcomer in it.claims)
+            )
+            largest = max(others, key=lambda share: share.used, default=None)
             claim = next(iter(self._amounts if largest is None else largest.claims))
             claim.review()  # this node may have learned the caller's token in the meantime
             if claim.is_stranger:
-                self.evictions += 1
-                self._on_evicted(self.resource, claim.source)
+                self._count_eviction(claim.source)
                 claim.evict()
                 return True
         return False
+
+    def _count_eviction(self, source: str) -> None:
+        self.evictions += 1
+        self._evicted[source], self._evicted_at = self._evicted.pop(source, 0) + 1, monotonic()
+        if len(self._evicted) > REMEMBERED_SOURCES:
+            self._evicted.popitem(last=False)
+        self._on_evicted(self.resource, source)
 
     def _enforce_later(self) -> None:
         self._is_due = False

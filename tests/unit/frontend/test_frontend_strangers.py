@@ -297,3 +297,22 @@ async def test_the_address_that_holds_the_most_gives_way_and_is_audited():
 
     assert evicted == list(range(2, 96))
     assert lines == [("refusal", "192.0.2.2", 94, True)]
+
+
+async def test_an_address_that_keeps_returning_gives_way_before_an_older_claim():
+    """With more addresses than room, the oldest claim would be a user's login in progress."""
+    async with site() as node:
+        evicted = []
+
+        def hold(address):
+            node.strangers.call(f"{address}:1", ABSENT, partial(evicted.append, address))
+            node.strangers.calls.enforce()
+
+        returning = [f"10.0.0.{number}" for number in range(2 * ROOM)]
+        for address in returning * 2 * module.MODEST_CLAIMS:
+            hold(address)
+        hold("10.0.1.1")
+        for address in returning * 2:
+            hold(address)
+        assert "10.0.1.1" not in evicted
+        assert node.strangers.calls.used == ROOM
