@@ -319,7 +319,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of the limit {{ $labels.resource }}."
           description: "At the limit, requests are rejected. `kvraft status` names the node and the remedy."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#limits
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#resource-limits
 
       - alert: KvraftLockStuck
         expr: max by (job) (kvraft_locks_too_long) > 0

@@ -30,7 +30,7 @@ def test_every_file_of_a_run_is_explained() -> None:
     run = RunDirectory(Path("run"))
     files = (run.history, run.faults, run.plan, run.verdict, run.logs, run.timeline)
 
-    assert named == {path.name for path in (*files, run.latency, run.rate)}
+    assert named == {path.name for path in (*files, run.latency, run.rate, run.repeat)}
 
 
 def documented(endpoints: str) -> list[str]:

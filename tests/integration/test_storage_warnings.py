@@ -55,4 +55,6 @@ def test_a_limit_below_the_present_use_is_reported_until_the_use_falls(cluster):
         until(lambda: warning in run("status").stderr)  # only a leader reports it
 
         kv.leases.revoke(leases[0].lease_id)
+        until(lambda: "below the present use" not in run("status").stderr)
+        kv.leases.revoke(leases[1].lease_id)  # the use was still at the limit
         until(lambda: " leader " in (told := run("status")).stdout and "leases" not in told.stderr)

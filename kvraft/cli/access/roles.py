@@ -5,7 +5,6 @@ from typing import Annotated, Any
 
 import typer
 
-from kvraft.cli.access import integrations
 from kvraft.cli.access.tokens import warn_of
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
@@ -180,6 +179,8 @@ def role_json(role: Role) -> dict[str, Any]:
 
 def _gathered(*given: list[str] | None) -> list[Grant]:
     """Return the grants for a command's arguments and options, given in their declared order."""
+    from kvraft.cli.access import integrations  # noqa: PLC0415 - loads gRPC
+
     expansions: tuple[Callable[[str], list[Grant]], ...] = (
         Grant.parse,
         integrations.of_middleware,

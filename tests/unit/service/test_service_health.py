@@ -8,6 +8,7 @@ from google.protobuf.struct_pb2 import Struct
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from service_wire import Wire, failure_of
 
+from kvraft.api.context import RequestContext
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import SERVICES, Services
 from kvraft.core.commands import Outcome, Reason
@@ -20,6 +21,7 @@ KV = "kvraft.v1.KVService"
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 UNKNOWN = health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
+CALLER = RequestContext("test", None, 0.0, None)
 
 
 def health(wire: Wire) -> health_pb2_grpc.HealthStub:
@@ -147,7 +149,7 @@ async def test_a_change_during_a_write_is_sent_with_the_next(node, change) -> No
         getattr(services.health, change)()
 
     context = SlowContext(lose)
-    watching = asyncio.create_task(service.watch(asked(), None, context.write))
+    watching = asyncio.create_task(service.watch(asked(), CALLER, context.write))
     while len(context.written) < 2:
         await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -163,7 +165,7 @@ async def test_the_status_reflects_the_last_confirmed_read(node) -> None:
     services = Services(node)
     service = HealthService(services)
     context = SlowContext(lambda: None)
-    watching = asyncio.create_task(service.watch(asked(), None, context.write))
+    watching = asyncio.create_task(service.watch(asked(), CALLER, context.write))
     for found in ("n2", "n3"):
         node.leader = found
         (await reads.get())(NOT_READ)
