@@ -42,7 +42,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.etcd_commands import Compact
 from kvraft.core.limits import GRANTS_PER_ROLE
-from kvraft.core.results import AccessResult, Refused, Replayed
+from kvraft.core.results import AccessResult, Refused, Replayed, TokenResult
 from kvraft.core.rights import UNRANGED, Rights, described
 from kvraft.replica.outcomes import Answer, Denied, Done
 
@@ -54,6 +54,13 @@ Revocation = LeaseRevoke | Release
 Audited = AccessCommand | SetLimits | SetInvariant | GuardPrefix | Compact | Revocation
 AUDITED: Final = frozenset(get_args(Audited))
 """The types of the commands that are recorded as changes."""
+_NAMED_AS: Final[Mapping[type, type]] = {
+    AddEtcdUser: AddUser,
+    GrantEtcdRole: ChangeUser,
+    RevokeEtcdRole: ChangeUser,
+    CreateToken: AddToken,
+}
+"""A change has one name in the log, whichever command a cluster version uses for it."""
 GetRights = Callable[[], Rights | None]
 """Returns the caller's present rights. A lagging node learns them only later, and a change can end
 them.
@@ -176,7 +183,9 @@ class Audit:
         **more: Value,
     ) -> Done:
         """Return a callback that records the outcome of a command, and calls `done`."""
-        record = self._recorder(context, rights, type(command).__name__)
+        record = self._recorder(
+            context, rights, _NAMED_AS.get(type(command), type(command)).__name__
+        )
         details = _details(command) | more
 
         def on_outcome(outcome: Answer | Denied) -> None:
@@ -186,6 +195,8 @@ class Audit:
                 details["replayed"] = None if stored is None else True
                 if isinstance(result, AccessResult) and result.token_id:
                     details["token_id"] = result.token_id
+                if isinstance(result, TokenResult):
+                    details["expires_unix_ms"] = result.expires_unix_ms or None
                 record(result.reason.value if isinstance(result, Refused) else OK, details)
             else:
                 is_unknown = outcome.outcome is Outcome.UNKNOWN

@@ -78,10 +78,8 @@ class ClusterService:
         self._calls, self._headers, self._node = calls, headers, node
         self._others, self._once = others, once
 
-    async def _configuration(
-        self, context: RequestContext, options: ReadOptions = LINEARIZABLE
-    ) -> Configure:
-        return await self._calls.gateway.view(context, lambda state: state.configuration, options)
+    async def _configuration(self, context: RequestContext) -> Configure:
+        return await self._calls.gateway.view(context, lambda state: state.configuration)
 
     def _find(self, configuration: Configure, wanted: int) -> Peer:
         for peer in configuration.peers:
@@ -126,8 +124,11 @@ class ClusterService:
     async def MemberList(
         self, request: cluster_pb2.MemberListRequest, context: RequestContext
     ) -> Any:
-        options = LINEARIZABLE if request.linearizable else ReadOptions(serializable=True)
-        configuration = await self._configuration(context, options)
+        """List the members. Like status, a serializable list needs no quorum after a restart."""
+        gateway, options = self._calls.gateway, LINEARIZABLE
+        if not request.linearizable:
+            gateway, options = self._once.gateway, ReadOptions(serializable=True)
+        configuration = await gateway.view(context, lambda state: state.configuration, options)
         return self._listing(cluster_pb2.MemberListResponse(), configuration, context)
 
     async def MemberAdd(

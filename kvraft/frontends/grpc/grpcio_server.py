@@ -87,15 +87,20 @@ class _Codec:
     def __init__(self, method: Method, limits: ServiceLimits) -> None:
         self._method, self._sizes = method, MessageLimits.of(limits, is_etcd=method.is_etcd)
 
-    def decode(self, data: bytes) -> Any:
+    def decode(self, data: bytes, claim: Claim | None = None) -> Any:
+        """Decode a request, and add its size to the call's claim."""
+        if claim is not None:
+            claim.add(len(data))
         if len(data) > self._sizes.receive_bytes:
             status = self._sizes.request_status(len(data))
             raise StatusError(status.code, status.message)
         return self._method.decode(data)
 
-    async def decode_each(self, messages: AsyncIterator[bytes]) -> AsyncIterator[Any]:
+    async def decode_each(
+        self, messages: AsyncIterator[bytes], claim: Claim | None = None
+    ) -> AsyncIterator[Any]:
         async for data in messages:
-            yield self.decode(data)
+            yield self.decode(data, claim)
 
     def encode(self, response: Any) -> bytes:
         data = self._method.encode(response)
@@ -132,14 +137,6 @@ async def _claimed(strangers: Strangers, context: RequestContext) -> AsyncIterat
         raise strangers.error(Outcome.UNKNOWN)
 
 
-def _counted(request: bytes | AsyncIterator[bytes], claim: Claim) -> Any:
-    """Add a request, or each request of a stream, to the bytes of a claim."""
-    if isinstance(request, bytes):
-        claim.add(len(request))
-        return request
-    return (_counted(data, claim) async for data in request)
-
-
 def _handler_of(services: Services, method: Method, *, has_certificates: bool) -> Any:
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
     codec = _Codec(method, services.limits)
@@ -167,7 +164,7 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
                 request = decode(request)
                 return await answer(request, context, rpc)
             async with _claimed(strangers, context) as claim:
-                request = decode(_counted(request, claim))
+                request = decode(request, claim)
                 return await answer(request, context, rpc)
         except (CallError, StatusError) as error:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or
