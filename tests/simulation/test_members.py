@@ -127,18 +127,19 @@ def test_an_outage_is_a_violation_only_while_a_quorum_is_healthy(down, violation
 @pytest.mark.slow
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize(
-    ("mutant", "kinds"),
+    ("mutant", "first", "kinds"),
     [
-        ("detect_moves", {"quorum-retention", "leader-completeness", "election-safety"}),
-        ("first_connection_keeps_the_name", {"quorum-does-not-serve"}),
-        ("former_address_trusted", {"former-machine-recorded"}),
-        ("full_learner_promoted", {"promoted-with-a-full-disk"}),
-        ("promoted_before_the_dead_member_leaves", {"promoted-beside-the-dead"}),
-        ("reused_name_not_added", {"replacement-unfinished"}),
+        ("detect_moves", 5, {"quorum-retention", "leader-completeness", "election-safety"}),
+        ("first_connection_keeps_the_name", 19, {"quorum-does-not-serve"}),
+        ("former_address_trusted", 124, {"former-machine-recorded"}),
+        ("full_learner_promoted", 52, {"promoted-with-a-full-disk"}),
+        ("promoted_before_the_dead_member_leaves", 43, {"promoted-beside-the-dead"}),
+        ("reused_name_not_added", 2, {"replacement-unfinished"}),
     ],
 )
-def test_random_changes_detect_a_missing_safety_check(mutant, kinds):
-    runs = run_seeds(range(1, 200), workload=MEMBERS, mutant=mutant)
+def test_random_changes_detect_a_missing_safety_check(mutant, first, kinds):
+    """The search starts at a seed that detects the mutant. Update it if the test becomes slow."""
+    runs = run_seeds(range(first, first + 200), workload=MEMBERS, mutant=mutant)
 
     assert any(each.kind in kinds for run in runs for each in run.violations)
 
