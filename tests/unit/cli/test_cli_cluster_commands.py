@@ -82,7 +82,7 @@ def test_a_lease_id_is_checked(kvraft, node, given):
     result = kvraft("lease", "revoke", "--", given)
 
     assert result.exit_code == 1
-    assert "'ID'" in result.stderr
+    assert re.search(r"'\[?ID]?'", result.stderr)  # older Typer brackets an optional argument
     assert node.calls == []
 
 
