@@ -130,3 +130,10 @@ def test_dropping_a_committed_entry(index, is_wrong):
     checks.observe(cluster["A"], cluster)
     checks.cut(cluster["B"], index)
     assert (list(checks.violations) == ["truncates-committed"]) is is_wrong
+
+
+def test_an_empty_learner_does_not_change_the_voters_of_a_restored_cluster():
+    voters = frozenset("ABC")
+    cluster = {name: Node(name, Log(LOG[1:], 3, 2), voters=voters) for name in voters}
+    cluster |= {name: Node(name, Log(LOG[:1], 1)) for name in "DEFG"}
+    assert kinds(cluster, ("A", {"commit_index": 3}), ("D", {"commit_index": 1})) == []

@@ -198,8 +198,9 @@ class Invariants:
             if wanted is None and (index > begins or index == 1):
                 self.committed[index] = entry
                 self.committed_in[index] = node.term
-                self.max_committed = max(self.max_committed, index)
-                self._voters = node.voters
+                # In a restored cluster, entry 1 first appears on an empty node that joins later.
+                if index > self.max_committed:
+                    self.max_committed, self._voters = index, node.voters
                 self._retained(index, nodes)
             elif wanted and wanted != entry and index != begins:
                 detail = f"entry {index}: {node.name} commits term {entry[0]}, others {wanted[0]}"
