@@ -49,16 +49,21 @@ _BACKUP_FILE: Final = "/backup"
 
 
 def apply(world: World, checks: ServingChecks, command: c.Command) -> None:
-    """Submit a command to the leader of a healthy cluster, until the leader accepts it."""
+    """Submit a command to the leader of a healthy cluster, until the leader accepts it.
+
+    After an attempt with an unknown outcome, the store may refuse the command as a duplicate.
+    """
     told: list[Answer | Denied] = []
+    failed: list[c.Outcome] = []
 
     def is_applied() -> bool:
-        if told and isinstance(told[0], Answer):
-            assert not isinstance(told[0].result, Refused), told
+        if not told:
+            return False
+        if isinstance(last := told.pop(), Answer):
+            assert c.Outcome.UNKNOWN in failed or not isinstance(last.result, Refused), last
             return True
-        if told:
-            told.clear()
-            submit()
+        failed.append(last.outcome)
+        submit()
         return False
 
     def submit() -> None:
