@@ -42,9 +42,11 @@ class Confirmations:
         if machine.access.mode is not Mode.ON:
             return []
         hellos, added = self._consensus.known_peers(), _added_since(machine, mode_index)
+        # The engine drops a member when it appends the removal, which may never be committed.
+        members = self._peers() | {peer.name for peer in machine.configuration.peers}
         return sorted(
             name
-            for name in self._peers() - added
+            for name in members - added - {self._name}
             if name not in self._newest or self._newest[name].index < mode_index
             if self.saw_switch or name not in hellos or _confirms(hellos[name])
         )

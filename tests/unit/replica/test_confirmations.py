@@ -5,7 +5,17 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.access_commands import RECOVERY, AddToken, AddUser, Mode, SetAccess, token_digest
-from kvraft.core.commands import As, Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
+from kvraft.core.commands import (
+    As,
+    Configure,
+    Entry,
+    Member,
+    MemberDisk,
+    Peer,
+    Reason,
+    Upgrade,
+    encode_entry,
+)
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.credentials import Credential, Permit
 from kvraft.replica.forwarding import Enforcing, decode, encode
@@ -66,6 +76,18 @@ def test_the_confirmation_of_an_earlier_switch_does_not_count(leader):
     hear(leader, "n2", switch(leader, Mode.ON))
 
     assert (leader.replica.unconfirmed_members(), codes(leader)) == (["n3"], ["ACCESS_UNCONFIRMED"])
+
+
+def test_a_member_is_listed_until_its_removal_is_applied(leader):
+    peers = tuple(map(Peer, ("n1", "n2", "n3")))
+    apply(leader, Configure(1, peers))
+    hear(leader, "n2", switch(leader, Mode.ON))
+
+    leader.consensus.peers = ("n2",)  # the removal is in the log
+    assert leader.replica.unconfirmed_members() == ["n3"]
+
+    apply(leader, Configure(2, peers[:2]))
+    assert leader.replica.unconfirmed_members() == []
 
 
 @pytest.mark.parametrize(("is_replayed", "listed"), [(False, ["n3"]), (True, [])])
