@@ -331,7 +331,7 @@ class Gateway:
         return CallError(end.reason, Outcome.NOT_APPLIED, end.message, leader=leader, more=more)
 
     def _may_refuse(self) -> bool:
-        """Return whether access control concerns even a command without a credential."""
+        """Return whether a command without a credential needs an authorization check."""
         return bool(self._node.machine.access.revision) or self._serving.requires_access
 
     # -- Reads

@@ -101,7 +101,7 @@ class _Attempt(NamedTuple):
     password: bytes
     stored: Password
     rank: float
-    """The penalties of the address at the login's arrival, less the time of that arrival."""
+    """The priority (lowest first): the address's penalty in seconds, minus the arrival time."""
     token: "asyncio.Future[bytes | None]"
 
 

@@ -219,7 +219,7 @@ class AddToken:
 
 @value
 class CreateToken:
-    """Like `AddToken`, but every attempt of a request is equal. The result is a `TokenResult`."""
+    """Add a token with a relative lifetime, so that a retry is identical. See `TokenResult`."""
 
     user: str
     digest: bytes = field(repr=False)

@@ -126,7 +126,7 @@ class Node(Protocol):
         ...
 
     def upgrades_soon(self) -> bool:
-        """Return whether nothing keeps the cluster from upgrading to the newest version."""
+        """Return whether nothing keeps the cluster from upgrading to its next version."""
         ...
 
     def access_obstacles(self) -> list[Denied]:

@@ -497,7 +497,7 @@ class Replica:
         return Code.PEER_PORT_OPEN.of(node=self.name) if is_bypassed else None
 
     def _unconfirmed_problem(self) -> Problem | None:
-        """Only a leader warns, because it hears from every member that is up to date."""
+        """Return the leader's warning about members that have not confirmed the mode ON."""
         has_heard = self._confirmations.saw_switch or self.now() - self._started_at >= HEARD_ALL_S
         members = self.unconfirmed_members() if self._leading and has_heard else ()
         return Code.ACCESS_UNCONFIRMED.of(members=", ".join(members)) if members else None

@@ -579,7 +579,7 @@ class Attempts:
         self.has_fresh_token = False
         """Whether the client has logged in or read its token file again for this call."""
         self.token_checked_at = now
-        """The time from which the call's attempts have carried the client's then current token."""
+        """When the call last took the client's token. A later login makes that token outdated."""
         self._unreached: dict[str, Failure] = {}
         """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False

@@ -296,7 +296,7 @@ def _stored(role: str) -> str:
 
 
 def _shown(access: Access, roles: Iterable[str]) -> list[str]:
-    """Return etcd's names for stored roles. A built-in role yields its name to another."""
+    """Return etcd's names for stored roles. A shadowed built-in role gets `BUILT_IN_PREFIX`."""
     hidden = {name for name in BUILT_IN_ROLES if role_of_etcd(name) in access.roles}
     return sorted(BUILT_IN_PREFIX + it if it in hidden else role_for_etcd(it) for it in roles)
 
