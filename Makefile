@@ -3,7 +3,7 @@
 .PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint platforms coverage chaos calls orders bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
-IGNORED := --ignore tests/frameworks --ignore tests/interop --ignore tests/compat --ignore tests/containers
+IGNORED := --ignore-glob "tests/frameworks/test_*" --ignore tests/interop --ignore tests/compat --ignore tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
 help: ## list the targets
@@ -55,7 +55,7 @@ quick: ## run only the fast unit and property tests
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
-	@$(BIN)/pytest -q -n 2 --dist worksteal tests/frameworks
+	@$(BIN)/pytest -q -n 2 --dist worksteal --ignore tests/frameworks/in_memory tests/frameworks
 
 interop: ## test real nodes with the gRPC libraries of Python, Go, Node.js and Java, grpcurl, nginx and released clients
 	@scripts/bootstrap.sh dev
@@ -93,7 +93,7 @@ orders: ## pay 1,000 orders on Django, Celery, Redis and PostgreSQL while leader
 
 fuzz: ## fuzz the gRPC frontend with new seeds, for 30 minutes or for MINUTES=N
 	@scripts/bootstrap.sh dev
-	@KVRAFT_FUZZ_SECONDS=$$((60 * $(or $(MINUTES),30))) $(BIN)/pytest -q -s tests/unit/frontend/test_frontend_fuzz.py
+	@KVRAFT_FUZZ_SECONDS=$$((60 * $(or $(MINUTES),30))) $(BIN)/pytest -q -s tests/unit/frontends/grpc/nghttp2/test_fuzz.py
 
 simulate: ## run the simulator with 1,000 seeds
 	@scripts/bootstrap.sh dev

@@ -21,7 +21,7 @@ from machines import LIMIT_S, Machines
 from own_time import own_time
 from waiting import until
 
-from kvraft.api.capacity import RESOURCES
+from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 

@@ -22,7 +22,7 @@ check() {  # arguments: the Python command, a label for the dependency versions,
         --ignore tests/unit/cli/test_cli_cut_short.py \
         --ignore tests/unit/cli/test_cli_lock_command.py \
         --ignore tests/unit/cli/test_cli_locks.py \
-        tests/unit/client tests/unit/frameworks tests/unit/cli tests/unit/service tests/unit/web \
+        tests/unit/client tests/frameworks/in_memory tests/unit/cli tests/unit/api tests/unit/frontends/http \
         tests/test_stored_log.py "$generated_code"
     "$environment/bin/python" tests/support/random_log.py "$log"
 }

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from core_states import apply, upgraded
 
-from kvraft.api.keys import update_command
-from kvraft.api.requests import condition_of
+from kvraft.api.common.requests import condition_of
+from kvraft.api.native.keys import update_command
 from kvraft.core.commands import Put, Request
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import PutResult, Refused, Unmet

@@ -14,33 +14,33 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from kvraft.api.access import AccessService
-from kvraft.api.backlog import BacklogService
-from kvraft.api.backlog_index import BacklogIndex
-from kvraft.api.backups import Backups
-from kvraft.api.buffers import BufferBudget
-from kvraft.api.calls import Answering, Calls
-from kvraft.api.capacity import Capacity, Usage
-from kvraft.api.cluster import ClusterService, HostStatus
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, Wording, wording_of
-from kvraft.api.gatekeeper import Gatekeeper
-from kvraft.api.gateway import Gateway
-from kvraft.api.health import Health
-from kvraft.api.keys import KeyValueService
-from kvraft.api.leases import LeaseService
-from kvraft.api.limits import ServiceLimits
-from kvraft.api.locks import LockService
-from kvraft.api.logins import Logins
-from kvraft.api.long_responses import Turns
-from kvraft.api.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
-from kvraft.api.pipeline import Pipelines
-from kvraft.api.requests import Unreadable
-from kvraft.api.sessions import SessionService
-from kvraft.api.strangers import Strangers
-from kvraft.api.traffic import Traffic
-from kvraft.api.unary import CallCounter, DataMethod, counted
-from kvraft.api.watches import WatchService
+from kvraft.api.access.gatekeeper import Gatekeeper
+from kvraft.api.common.buffers import BufferBudget
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, Wording, wording_of
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
+from kvraft.api.common.requests import Unreadable
+from kvraft.api.execution.calls import Answering, Calls
+from kvraft.api.execution.gateway import Gateway
+from kvraft.api.execution.long_responses import Turns
+from kvraft.api.execution.strangers import Strangers
+from kvraft.api.execution.traffic import Traffic
+from kvraft.api.execution.unary import CallCounter, DataMethod, counted
+from kvraft.api.monitoring.capacity import Capacity, Usage
+from kvraft.api.monitoring.health import Health
+from kvraft.api.native.access import AccessService
+from kvraft.api.native.backlog import BacklogService
+from kvraft.api.native.backlog_index import BacklogIndex
+from kvraft.api.native.backups import Backups
+from kvraft.api.native.cluster import ClusterService, HostStatus
+from kvraft.api.native.keys import KeyValueService
+from kvraft.api.native.leases import LeaseService
+from kvraft.api.native.locks import LockService
+from kvraft.api.native.logins import Logins
+from kvraft.api.native.pipeline import Pipelines
+from kvraft.api.native.sessions import SessionService
+from kvraft.api.native.watches import WatchService
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.replica.contention import Contention

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from kvraft.api.errors import STATUS, CallError
+from kvraft.api.common.errors import STATUS, CallError
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, trailer_of
 

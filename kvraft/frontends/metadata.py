@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft.api.context import ABSENT, FENCE_KEY, Credential, RequestContext
-from kvraft.api.errors import CallError, Wording, invalid, status_of
+from kvraft.api.common.context import ABSENT, FENCE_KEY, Credential, RequestContext
+from kvraft.api.common.errors import CallError, Wording, invalid, status_of
 from kvraft.api.services import Method, Services
 
 Metadata = Sequence[tuple[str, str | bytes]]

@@ -13,7 +13,7 @@ from pathlib import Path
 from time import monotonic, time
 from typing import Final
 
-from kvraft.api.audit import Fields
+from kvraft.api.access.audit import Fields
 from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Iterator
 
-from kvraft.api.passwords import source_of
+from kvraft.api.access.passwords import source_of
 from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft import platforms
-from kvraft.api.audit import Audit
-from kvraft.api.capacity import Capacity
-from kvraft.api.cluster import HostStatus
+from kvraft.api.access.audit import Audit
+from kvraft.api.common.limits import service_limits
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.limits import service_limits
+from kvraft.api.monitoring.capacity import Capacity
+from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import Services
 from kvraft.config import GrpcServerKind, ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine

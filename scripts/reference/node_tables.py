@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from dataclasses import fields
 
-from kvraft.api import errors as api_errors
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common import errors as api_errors
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, Setting
 from kvraft.core import limits as core_limits
 from kvraft.core.commands import Reason

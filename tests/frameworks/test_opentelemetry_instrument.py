@@ -20,7 +20,7 @@ CLIENT_TESTS = (
     "tests/unit/client/test_client_network.py",
     "tests/unit/client/test_client_pipeline_replies.py",
     "tests/unit/client/test_client_watch.py",
-    "tests/unit/frameworks/test_settings.py",
+    "tests/frameworks/in_memory/test_settings.py",
 )
 """The client's tests that cover each kind of gRPC call."""
 

@@ -11,8 +11,8 @@ import grpc
 import pytest
 import pytest_asyncio
 from google.protobuf.message import Message
-from service_node import ScriptedNode
-from service_wire import FRONTENDS, Wire
+from grpc_wire import FRONTENDS, Wire
+from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome

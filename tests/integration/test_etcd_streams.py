@@ -10,7 +10,7 @@ from etcd_calls import failure
 from machines import LIMIT_S, Machines
 from waiting import until
 
-from kvraft.api.gateway import FRESH_STATE_WAIT_S
+from kvraft.api.execution.gateway import FRESH_STATE_WAIT_S
 from kvraft.etcd import (
     kv_pb2,
     kv_pb2_grpc,

@@ -15,7 +15,7 @@ import raw_http2 as h2
 from flood import WINDOW_S, Flood, Observer, memory_bytes, pour, running
 from waiting import until
 
-from kvraft.api.limits import ServiceLimits, service_limits
+from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, watch_pb2

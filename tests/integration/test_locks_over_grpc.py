@@ -11,9 +11,9 @@ from uuid import uuid4
 
 import grpc.aio
 import pytest
+from grpc_wire import Failed, failing, failure_of
 from own_time import own_time
 from processes import kill
-from service_wire import Failed, failing, failure_of
 from waiting import until as wait_for
 
 from kvraft.cli.admin.local_cluster import LocalCluster

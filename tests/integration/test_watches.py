@@ -6,8 +6,8 @@ import signal
 from itertools import count
 
 import grpc.aio
+from grpc_wire import failure_of
 from processes import kill, start
-from service_wire import failure_of
 
 from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc

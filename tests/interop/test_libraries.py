@@ -14,7 +14,7 @@ from interop.builds import TOOLS, missing_tools
 from interop.servers import CLUSTER, NODES, PROXIES
 from waiting import until
 
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1.kv_pb2 import CompareAndSetRequest, Expect, GetRequest, PutRequest
 from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
 from kvraft.v1.watch_pb2 import WatchRequest

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 from patience import be_patient
 
-from kvraft.api.passwords import Cost, Passwords
+from kvraft.api.access.passwords import Cost, Passwords
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft_client import Client, shared
 from kvraft_client.credential import CLEARTEXT_VARIABLE, VARIABLES

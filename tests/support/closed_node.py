@@ -10,12 +10,12 @@ import grpc.aio
 import h11
 from google.protobuf.json_format import MessageToJson, ParseDict
 from http_node import HttpNode, close
-from service_node import LIGHT
+from scripted_node import LIGHT
 from steady_loop import steady
 
-from kvraft.api.calls import future_of
-from kvraft.api.errors import StatusCode
+from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd.services import EtcdServices
+from kvraft.api.execution.calls import future_of
 from kvraft.api.services import Services
 from kvraft.core.access_commands import (
     RECOVERY,

@@ -10,7 +10,7 @@ from struct import pack
 import raw_http2 as h2
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
-from service_node import BytesBackup
+from scripted_node import BytesBackup
 
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2, watch_pb2
 

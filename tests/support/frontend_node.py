@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import trustme
 from raw_http2 import RawClient
-from service_node import LIGHT, ScriptedNode
+from scripted_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.services import Services

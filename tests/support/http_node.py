@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
 import h11
-from service_node import LIGHT, ScriptedNode
+from scripted_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.services import Services

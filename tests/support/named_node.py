@@ -4,7 +4,7 @@ import asyncio
 import threading
 from contextlib import closing, suppress
 
-from service_node import LIGHT, ScriptedNode
+from scripted_node import LIGHT, ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server

@@ -8,7 +8,7 @@ from tempfile import gettempdir
 import pytest
 import trustme
 
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
 from kvraft.core.limits import RequestLimits
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
-from kvraft.api.gatekeeper import Submission
+from kvraft.api.access.gatekeeper import Submission
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Acquire, Command
 from kvraft.core.etcd_commands import EtcdCommand

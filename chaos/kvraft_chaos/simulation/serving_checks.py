@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.access.gatekeeper import STALE_RIGHTS_MS
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.gatekeeper import STALE_RIGHTS_MS
 from kvraft.api.services import Method
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Command, Reason

@@ -8,9 +8,9 @@ a role with the name of a built-in role is stored beside that role (`role_of_etc
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from kvraft.api.calls import Calls
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording, invalid
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode, Wording, invalid
+from kvraft.api.common.needs import ADMIN
 from kvraft.api.etcd.errors import (
     BAD_MANAGEMENT,
     NO_ROLE,
@@ -23,9 +23,9 @@ from kvraft.api.etcd.errors import (
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import VERBS, grants_on, permissions_of
 from kvraft.api.etcd.results import result_of
-from kvraft.api.logins import Logins
-from kvraft.api.members import Retry
-from kvraft.api.needs import ADMIN
+from kvraft.api.execution.calls import Calls
+from kvraft.api.native.logins import Logins
+from kvraft.api.native.members import Retry
 from kvraft.core.access import BUILT_IN_ROLES, Access, role_for_etcd, role_of_etcd
 from kvraft.core.access_commands import (
     ROOT,
@@ -68,7 +68,7 @@ _OF_ENABLING: Final[Mapping[Reason, Wording]] = {
 
 
 class AuthService:
-    """Unless `kvraft.api.needs` says otherwise, a method's caller has ADMIN."""
+    """Unless `kvraft.api.common.needs` says otherwise, a method's caller has ADMIN."""
 
     def __init__(self, calls: Calls, headers: Headers, logins: Logins) -> None:
         self._calls, self._gateway = calls, calls.gateway

@@ -5,13 +5,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from kvraft.api.calls import Calls
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode, Wording
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
 from kvraft.api.etcd.headers import Headers, member_id
-from kvraft.api.members import RETRY_FOR_S, RETRY_INTERVAL_S, peer_addresses, reconfigure
-from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.execution.calls import Calls
+from kvraft.api.native.members import RETRY_FOR_S, RETRY_INTERVAL_S, peer_addresses, reconfigure
 from kvraft.consensus.transport.framing import read_address
 from kvraft.core.commands import Configure, Outcome, Peer, Reason
 from kvraft.core.members import with_learners, without

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from kvraft.api.calls import Send
-from kvraft.api.context import RequestContext
+from kvraft.api.common.context import RequestContext
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.queues import Queues, if_created, oldest_key, prefix_of, recipe_error
 from kvraft.api.etcd.watch_events import fill_key_value
+from kvraft.api.execution.calls import Send
 from kvraft.etcd import election_pb2, kv_pb2
 from kvraft.etcd.election_pb2 import LeaderRequest, LeaderResponse
 from kvraft.replica.watches import Change, Kind, WatchSpec

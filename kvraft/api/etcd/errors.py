@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from kvraft.api.errors import STATUS, CallError, StatusCode, Wording
+from kvraft.api.common.errors import STATUS, CallError, StatusCode, Wording
 from kvraft.core.commands import Outcome, Reason
 
 

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.context import FENCE_KEY, RequestContext
-from kvraft.api.errors import CallError, invalid, require
+from kvraft.api.access.gatekeeper import Gatekeeper
+from kvraft.api.common.context import FENCE_KEY, RequestContext
+from kvraft.api.common.errors import CallError, invalid, require
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
 from kvraft.api.etcd.errors import NO_LEADER, EtcdError
-from kvraft.api.gatekeeper import Gatekeeper
-from kvraft.api.gateway import Gateway, GetState
-from kvraft.api.limits import ServiceLimits
-from kvraft.api.requests import LINEARIZABLE, ReadOptions, fences_in
+from kvraft.api.execution.gateway import Gateway, GetState
 from kvraft.api.services import Handler
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Request

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.calls import Answering, Calls, CommandCall, ReadCall, Send, UnaryCall, future_of
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import StatusCode, Wording, refused_error, require
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import StatusCode, Wording, refused_error, require
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import txn_denial
@@ -32,9 +32,17 @@ from kvraft.api.etcd.transactions import (
     needs_history,
     put_command,
 )
-from kvraft.api.gateway import GetState
-from kvraft.api.long_responses import EncodedResponse, LongResponse
-from kvraft.api.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.execution.calls import (
+    Answering,
+    Calls,
+    CommandCall,
+    ReadCall,
+    Send,
+    UnaryCall,
+    future_of,
+)
+from kvraft.api.execution.gateway import GetState
+from kvraft.api.execution.long_responses import EncodedResponse, LongResponse
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
 from kvraft.core.etcd_reads import steps

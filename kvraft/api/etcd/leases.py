@@ -10,15 +10,23 @@ from functools import partial
 from itertools import accumulate
 from typing import Any, Final
 
-from kvraft.api.calls import Answering, Calls, CommandCall, OpenStreams, ReadCall, Send, SlicedRead
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, invalid, refused_error
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, invalid, refused_error
+from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.requests import LINEARIZABLE
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
-from kvraft.api.leases import KeepAliveStream, is_gone
-from kvraft.api.needs import ANY_USER
-from kvraft.api.requests import LINEARIZABLE
+from kvraft.api.execution.calls import (
+    Answering,
+    Calls,
+    CommandCall,
+    OpenStreams,
+    ReadCall,
+    Send,
+    SlicedRead,
+)
+from kvraft.api.native.leases import KeepAliveStream, is_gone
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.etcd_commands import EtcdLeaseGrant
 from kvraft.core.leases import lease_not_found

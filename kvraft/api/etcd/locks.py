@@ -1,6 +1,6 @@
 """etcd's Lock service. Its locks are keys, and are unrelated to the locks of kvraft's own API."""
 
-from kvraft.api.context import RequestContext
+from kvraft.api.common.context import RequestContext
 from kvraft.api.etcd.queues import Queues, recipe_error
 from kvraft.etcd import kv_pb2, lock_pb2
 

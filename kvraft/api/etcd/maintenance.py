@@ -7,14 +7,14 @@ from functools import partial
 from struct import Struct
 from typing import Any, Final, NoReturn
 
-from kvraft.api.backups import Backups
-from kvraft.api.calls import Calls, Send, granted
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording, require
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode, Wording, require
+from kvraft.api.common.needs import OPERATE
+from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
 from kvraft.api.etcd.headers import Headers
-from kvraft.api.needs import OPERATE
-from kvraft.api.requests import ReadOptions
+from kvraft.api.execution.calls import Calls, Send, granted
+from kvraft.api.native.backups import Backups
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.etcd_reads import RangeRead
 from kvraft.core.history import Moment

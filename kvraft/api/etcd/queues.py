@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from kvraft.api.calls import Calls
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode, Wording
 from kvraft.api.etcd.errors import STOPPED, EtcdError, wording_of
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
-from kvraft.api.watches import HistoryTurns
+from kvraft.api.execution.calls import Calls
+from kvraft.api.native.watches import HistoryTurns
 from kvraft.core.commands import Reason
 from kvraft.core.keyspace import prefix_end
 from kvraft.etcd import lease_pb2

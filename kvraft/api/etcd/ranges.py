@@ -9,10 +9,10 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
-from kvraft.api.errors import StatusCode, require
+from kvraft.api.common.errors import StatusCode, require
 from kvraft.api.etcd.errors import EtcdError, etcd_wording
 from kvraft.api.etcd.slices import SORTED_ROW_BYTES, Building, HistoryLostError, Workspace
-from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.core.etcd_reads import RangeRead, Row
 from kvraft.core.history import Moment
 from kvraft.core.machine import StateMachine

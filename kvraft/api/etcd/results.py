@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from kvraft.api.errors import denied_error, refused_error
+from kvraft.api.common.errors import denied_error, refused_error
 from kvraft.core.results import Refused, Replayed, Result
 from kvraft.replica.outcomes import Answer, Denied
 

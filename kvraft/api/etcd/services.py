@@ -4,9 +4,8 @@ from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor
 
-from kvraft.api.calls import Answering, Calls
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.auth import AuthService
 from kvraft.api.etcd.cluster import ClusterService, MemberDirectory
 from kvraft.api.etcd.elections import ElectionService
@@ -19,6 +18,7 @@ from kvraft.api.etcd.locks import LockService
 from kvraft.api.etcd.maintenance import MaintenanceService
 from kvraft.api.etcd.queues import Queues
 from kvraft.api.etcd.watches import WatchService
+from kvraft.api.execution.calls import Answering, Calls
 from kvraft.api.services import Handler, Method, Services
 from kvraft.etcd import (
     auth_pb2,

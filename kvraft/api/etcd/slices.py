@@ -6,10 +6,10 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from kvraft.api.errors import CallError, StatusCode, Wording
+from kvraft.api.common.errors import CallError, StatusCode, Wording
+from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.errors import EtcdError
-from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse, LongResponse
-from kvraft.api.requests import ReadOptions
+from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse, LongResponse
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
 

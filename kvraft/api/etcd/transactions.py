@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kvraft.api.errors import StatusCode, invalid
+from kvraft.api.common.errors import StatusCode, invalid
 from kvraft.api.etcd.errors import EtcdError, etcd_wording
 from kvraft.api.etcd.ranges import EMPTY_KEY, add_rows, build_range, check_range, in_batches
 from kvraft.api.etcd.slices import Building, HistoryLostError, Workspace
-from kvraft.api.long_responses import EncodedResponse
+from kvraft.api.execution.long_responses import EncodedResponse
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import (
     Compare,

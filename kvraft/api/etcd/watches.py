@@ -8,17 +8,17 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from kvraft.api.buffers import Unanswered
-from kvraft.api.calls import Calls, OpenStreams, Send
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode
+from kvraft.api.access.refusals import REASONS
+from kvraft.api.common.buffers import Unanswered
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode
+from kvraft.api.common.requests import Unreadable
 from kvraft.api.etcd.errors import NO_USER_NAME, EtcdError, wording_of
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
-from kvraft.api.refusals import REASONS
-from kvraft.api.requests import Unreadable
-from kvraft.api.watches import HistoryTurns
+from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.native.watches import HistoryTurns
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
 from kvraft.replica.watches import Change, Message, Watcher, WatchSpec

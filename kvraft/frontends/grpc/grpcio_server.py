@@ -9,12 +9,12 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from kvraft.api.context import ABSENT, Credential, RequestContext
-from kvraft.api.errors import CallError
-from kvraft.api.limits import ServiceLimits
-from kvraft.api.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.api.common.context import ABSENT, Credential, RequestContext
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.api.execution.strangers import Claim, Strangers
 from kvraft.api.services import Method, Services
-from kvraft.api.strangers import Claim, Strangers
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.grpc.status import (

@@ -12,10 +12,10 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import Default, DescriptorPool
 from grpc_reflection.v1alpha import reflection_pb2
 
-from kvraft.api.calls import Send
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import StatusCode
-from kvraft.api.requests import decoded
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import StatusCode
+from kvraft.api.common.requests import decoded
+from kvraft.api.execution.calls import Send
 from kvraft.v1 import error_pb2
 
 REFLECTION: Final = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]

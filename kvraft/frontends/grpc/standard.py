@@ -5,11 +5,11 @@ from typing import Any
 
 from grpc_health.v1 import health_pb2
 
-from kvraft.api.calls import Send
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import StatusCode
-from kvraft.api.needs import ANY_USER
-from kvraft.api.requests import decoded
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import StatusCode
+from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.requests import decoded
+from kvraft.api.execution.calls import Send
 from kvraft.api.services import SERVICES, Method, Services
 from kvraft.frontends.grpc.reflection import REFLECTION, ReflectionService
 from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError

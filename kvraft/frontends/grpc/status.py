@@ -6,8 +6,8 @@ difference between the two servers. Released clients recognize `TOO_MANY_CALLS` 
 
 from typing import Final, NamedTuple
 
-from kvraft.api.errors import CallError, StatusCode
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common.errors import CallError, StatusCode
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Method, Services
 from kvraft.frontends.metadata import Metadata, trailer_of
 

@@ -15,9 +15,9 @@ from urllib.parse import unquote_to_bytes
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import STATUS as CODES
-from kvraft.api.errors import CallError, StatusCode, details_of
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import STATUS as CODES
+from kvraft.api.common.errors import CallError, StatusCode, details_of
 from kvraft.api.services import Method, Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response

@@ -16,9 +16,9 @@ from typing import NamedTuple, cast
 
 import h11
 
-from kvraft.api.context import Credential
+from kvraft.api.common.context import Credential
+from kvraft.api.execution.strangers import Claim
 from kvraft.api.services import Services
-from kvraft.api.strangers import Claim
 from kvraft.frontends.metadata import TOKEN_KEYS, certificate_of, token_credential
 from kvraft.net.pacing import shared_pacer
 

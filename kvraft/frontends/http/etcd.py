@@ -13,8 +13,8 @@ from urllib.parse import parse_qs
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError, StatusCode, Wording, status_of
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, StatusCode, Wording, status_of
 from kvraft.api.etcd.cluster import OVER_HTTP
 from kvraft.api.etcd.errors import EtcdError, etcd_wording, wording_of
 from kvraft.api.etcd.maintenance import ETCD_VERSION, lacks_space

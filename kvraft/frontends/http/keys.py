@@ -7,7 +7,7 @@ from math import ceil
 from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
-from kvraft.api.requests import fences_in
+from kvraft.api.common.requests import fences_in
 from kvraft.core.keyspace import prefix_end
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,

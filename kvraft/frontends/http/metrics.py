@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.api.execution.traffic import OK
 from kvraft.api.services import Services
-from kvraft.api.traffic import OK
 from kvraft.consensus.interface import PeerStatus, Role
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason

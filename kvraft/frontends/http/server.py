@@ -11,8 +11,8 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
 
-from kvraft.api.errors import CallError
-from kvraft.api.needs import ANY_USER
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.needs import ANY_USER
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Outcome, Reason

@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from kvraft.api.context import RequestContext
-from kvraft.api.errors import CallError
-from kvraft.api.needs import ANY_USER
-from kvraft.api.requests import ReadOptions
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.requests import ReadOptions
 from kvraft.api.services import Services
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.frontends.http.calls import (

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 import pytest_asyncio
 from http_node import serving
+from scripted_node import ScriptedNode
 from sequential_store import SequentialStore
-from service_node import ScriptedNode
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.outcomes import Denied

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 import pytest_asyncio
 from http_node import serving
-from service_node import ScriptedNode
+from scripted_node import ScriptedNode
 
 from kvraft.core.commands import Entry, Outcome, Reason, Resolve
 from kvraft.replica.outcomes import Denied

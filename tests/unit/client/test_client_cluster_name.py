@@ -1,9 +1,9 @@
 """A client that names its cluster talks to no other."""
 
 import pytest
+from grpc_wire import FRONTENDS
 from named_node import NamedNodes
 from own_time import own_time
-from service_wire import FRONTENDS
 
 from kvraft.formats.cluster_name import abbreviated
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable

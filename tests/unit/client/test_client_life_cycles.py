@@ -161,7 +161,7 @@ def test_a_retried_create_token_creates_one_token(node):
 
 
 def test_before_cluster_version_6_the_node_generates_the_token(node, monkeypatch):
-    monkeypatch.setattr("kvraft.api.access.new_token", lambda: "kvr_from_the_node")
+    monkeypatch.setattr("kvraft.api.native.access.new_token", lambda: "kvr_from_the_node")
     assert node.admin.access.create_token("root").secret != "kvr_from_the_node"
     later = node.store.node.machine.version + 1
     monkeypatch.setattr("kvraft_client._sync.access.CLIENT_TOKENS_SINCE", later)

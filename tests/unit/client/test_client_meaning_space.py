@@ -4,7 +4,7 @@ import grpc
 import pytest
 from fake_node import deny
 
-from kvraft.api.errors import denied_error, status_of
+from kvraft.api.common.errors import denied_error, status_of
 from kvraft.core.commands import Put
 from kvraft.core.limits import RequestLimits
 from kvraft.replica.limits import ReplicaLimits

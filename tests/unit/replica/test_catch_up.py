@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.problems import Code
 from kvraft.replica.catch_up import LOG_BYTES, log_room

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from kvraft.api.gatekeeper import Submission
-from kvraft.api.gateway import Gateway
+from kvraft.api.access.gatekeeper import Submission
+from kvraft.api.execution.gateway import Gateway
 from kvraft.core import authorization, concealment
 from kvraft.core.access import Access
 from kvraft.core.access_commands import Caller, Mode, Verb

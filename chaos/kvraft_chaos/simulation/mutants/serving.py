@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from kvraft.api.backups import Backups
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.api.etcd.watches import WatchService, WatchStream
-from kvraft.api.gateway import Gateway
+from kvraft.api.execution.gateway import Gateway
+from kvraft.api.native.backups import Backups
 from kvraft.consensus.engine import RaftEngine
 from kvraft.core.access_commands import Mode
 from kvraft.replica.confirmations import Confirmations

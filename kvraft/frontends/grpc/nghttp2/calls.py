@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Self
 
-from kvraft.api.capacity import Usage
-from kvraft.api.context import FENCE_KEY, Credential, RequestContext
-from kvraft.api.errors import CallError, StatusCode
-from kvraft.api.long_responses import EncodedResponse
+from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
+from kvraft.api.common.errors import CallError, StatusCode
+from kvraft.api.execution.long_responses import EncodedResponse
+from kvraft.api.execution.strangers import Claim
+from kvraft.api.execution.unary import DataCall
+from kvraft.api.monitoring.capacity import Usage
 from kvraft.api.services import Method, Services
-from kvraft.api.strangers import Claim
-from kvraft.api.unary import DataCall
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent

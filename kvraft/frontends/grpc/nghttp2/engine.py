@@ -20,7 +20,7 @@ from ngh2 import (
     WindowUpdated,
 )
 
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.common.limits import ServiceLimits
 
 Headers = Sequence[tuple[bytes, bytes]]
 

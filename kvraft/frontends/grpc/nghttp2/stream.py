@@ -7,10 +7,10 @@ from struct import Struct
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote
 
-from kvraft.api.buffers import BufferBudget
-from kvraft.api.context import Credential
-from kvraft.api.errors import CallError
-from kvraft.api.strangers import Claim
+from kvraft.api.common.buffers import BufferBudget
+from kvraft.api.common.context import Credential
+from kvraft.api.common.errors import CallError
+from kvraft.api.execution.strangers import Claim
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (

@@ -1,0 +1,1 @@
+"""Access control at the receiving node: credentials, passwords and the audit log."""

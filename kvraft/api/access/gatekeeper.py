@@ -1,0 +1,315 @@
+"""Enforces access control for the gateways.
+
+A node that lags may not know a new user, token or grant yet. Before it refuses a request, it
+therefore catches up with a read barrier, and checks again.
+"""
+
+import asyncio
+import logging
+from contextlib import AbstractContextManager
+from functools import partial
+from math import inf
+from typing import Final, Protocol
+
+from kvraft.api.access.audit import Audit, Value
+from kvraft.api.access.refusals import Refusal, Refusals
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, denied_error
+from kvraft.api.common.needs import ANY_USER, PUBLIC, START
+from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
+from kvraft.core.commands import Command, Outcome, Reason
+from kvraft.core.results import Refused
+from kvraft.core.rights import NO_CREDENTIAL, Denial, Rights
+from kvraft.core.versions import ACCESS_SINCE
+from kvraft.replica.credentials import Credential, LoginKind, Need, Permit
+from kvraft.replica.interface import Node
+from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.retries import Cancellable
+from kvraft.replica.serving import LOCKED
+
+logger = logging.getLogger("kvraft")
+
+CATCH_UP_S: Final = 2.0
+"""Time for which a call waits for the current rights. A stranger can make the node keep a request
+for this long.
+"""
+STALE_RIGHTS_MS: Final = 3_000
+"""A node serves data for this long without a quorum. Later it could have missed a revocation."""
+RECOVERY_LOG_S: Final = 1.0
+"""Minimum interval between the log lines about uses of the recovery token."""
+
+
+class Attempts(Protocol):
+    """Submits commands and starts read barriers: the node itself, or its retry layer."""
+
+    def submit(self, command: Command, deadline: float, done: Done) -> Cancellable | None: ...
+
+    def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
+
+
+class Gatekeeper:
+    """Judges the credentials and rights of one node's clients."""
+
+    def __init__(
+        self, node: Node, recovery: Credential | None = None, audit: Audit | None = None
+    ) -> None:
+        """`recovery` is the token that makes its bearer an administrator at this node."""
+        self.node, self.recovery = node, recovery
+        self.refusals = Refusals(lambda: node.mode_index)
+        self.audit = audit or Audit()
+        self.refusals.listeners.append(self.audit.on_refusal)
+        self._reported: tuple[float, Need | None] = (-inf, None)
+        self._recovery_logged_at, self._recovery_uses = -inf, 0
+
+    @property
+    def mode(self) -> Mode:
+        """The mode that this node enforces. Never judge a request by the state's own mode."""
+        return self.node.serving.mode
+
+    def caller(self, context: RequestContext) -> Caller | None:
+        """Return the request's user in this node's present state; None unless it is valid."""
+        return context.credential.caller(self.node.machine.access) if self.rights(context) else None
+
+    def user(self, context: RequestContext) -> str:
+        """Return the name of the request's user, or an empty string without a valid credential."""
+        return (self.caller(context) or ANONYMOUS).user
+
+    def rights(self, context: RequestContext) -> Rights | None:
+        """Return the caller's rights in this node's present state, regardless of the mode."""
+        return context.credential.rights(self.node.machine.access, self.node.unix_ms)
+
+    def would_refuse(self, context: RequestContext, need: Need) -> bool:
+        """Return whether this node's present state refuses a request. Nothing is recorded."""
+        return self.mode is Mode.ON and self._denial(context, need) is not None
+
+    def check(self, context: RequestContext, need: Need) -> None:
+        """Raise CallError if this node's present state refuses a request. A dry run only records.
+
+        The state must be current. Otherwise use `require`, which never refuses wrongly.
+        """
+        mode = self.mode
+        if mode is Mode.OFF or (denial := self._denial(context, need)) is None:
+            return
+        at, known = self._reported
+        if mode is Mode.ON or at != context.received_at or known is not need:
+            self._reported = (context.received_at, need)  # a call can check its need repeatedly
+            self.report(context, denial)
+        if mode is Mode.ON:
+            raise denied_error(denied_for(context, denial.refused))
+
+    def check_local(self, context: RequestContext, need: Need) -> None:
+        """Like `check`, for a read that no quorum has confirmed."""
+        self.check(context, need)
+        node = self.node
+        if self.mode is not Mode.ON or need in (ANY_USER, PUBLIC) or context.credential.is_recovery:
+            return
+        if node.cut_off_ms() >= STALE_RIGHTS_MS and not node.quorum_reachable():
+            text = (
+                f"{node.name} serves no data, because access control is on and the node has had no"
+                f" quorum for {STALE_RIGHTS_MS // 1000} s, so it may have missed a revocation"
+            )
+            advice = "use another node, or this node's recovery token"
+            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
+
+    async def require(self, context: RequestContext, need: Need) -> None:
+        """Raise CallError unless the caller may make a call that needs no quorum by itself.
+
+        A grant is checked against the current rights if a quorum confirms them promptly, and
+        against this node's state otherwise, provided that the node has ever caught up.
+        """
+        node = self.node
+        is_exempt = need in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
+        if not (is_exempt or node.serving.has_caught_up):
+            if (failure := await self.catch_up()) is not None:
+                raise denied_error(not_caught_up(node.name, failure))
+        elif node.machine.access.revision or self.mode is Mode.ON:
+            is_refused = self.would_refuse(context, need)
+            if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
+                failure = await self.catch_up()
+                may_be_user = context.credential.proofs or need is PUBLIC  # such as a login
+                if failure is not None and is_refused and may_be_user:
+                    raise denied_error(unverified(failure))
+        self.check(context, need)
+
+    async def catch_up(self) -> Denied | None:
+        """Wait briefly for the latest changes of rights. Return the error if that fails."""
+        caught_up: asyncio.Future[Denied | None] = asyncio.get_running_loop().create_future()
+        self.node.read_barrier(self.node.now() + CATCH_UP_S, caught_up.set_result)
+        return await asyncio.shield(caught_up)
+
+    def audited(
+        self, context: RequestContext, change: str, **details: Value
+    ) -> AbstractContextManager[dict[str, Value]]:
+        """Record a block in the audit log, for a change that is not one command."""
+        return self.audit.changing(context, partial(self.rights, context), change, **details)
+
+    def permit(self, context: RequestContext) -> Permit:
+        """Return what the replica needs to check an open stream again."""
+        return Permit(context.credential, partial(self.report, context))
+
+    def report(self, context: RequestContext, denial: Denial, answer: Answer | None = None) -> None:
+        """Record a refusal by this node's present state, or the refusal of a command in `answer`.
+
+        A follower can receive the answer before it has applied the mode that the command met.
+        """
+        machine, refused = self.node.machine, denial.refused
+        user = (context.credential.caller(machine.access) or ANONYMOUS).user
+        if answer is None:
+            is_dry_run, index = self.mode is not Mode.ON, machine.index
+        else:
+            assert answer.denial is not None, "only a denied command is reported"
+            is_dry_run, index = answer.result != answer.denial.refused, answer.index
+        where = (context.caller, context.method)
+        self.refusals.add(
+            Refusal(user, *where, refused.reason, refused.message, denial.need, is_dry_run, index)
+        )
+
+    def recovering(self, address: str) -> Credential:
+        """Log a use of the recovery token, and return the credential of its bearer."""
+        assert self.recovery is not None, "the caller has compared the token"
+        self._recovery_uses += 1
+        if (now := self.node.now()) - self._recovery_logged_at >= RECOVERY_LOG_S:
+            self._recovery_logged_at = now
+            logger.warning(
+                "%s uses the recovery token (%d uses since the node started); remove "
+                "--recovery-token-file once an administrator has access again",
+                address,
+                self._recovery_uses,
+            )
+        return self.recovery._replace(is_recovery=True)
+
+    def _denial(self, context: RequestContext, need: Need) -> Denial | None:
+        if self.node.serving.is_locked and not context.credential.is_recovery:
+            return LOCKED
+        if need is PUBLIC:
+            return None
+        return context.credential.denial(self.node.machine, need, self.node.unix_ms)
+
+
+def denied_for(context: RequestContext, refused: Refused) -> Denied:
+    """Return the error for a refusal. Its details say which kind of credential was judged."""
+    more = {"credential": context.credential.kind}
+    return Denied(refused.reason, Outcome.NOT_APPLIED, refused.message, more=more)
+
+
+def unverified(failure: Denied) -> Denied:
+    """Return the error for a request that only a lagging node's state would refuse."""
+    return _after("cannot check the credential against the current rights", failure)
+
+
+def not_caught_up(node: str, failure: Denied) -> Denied:
+    """Return the error for a request that waited in vain for the node's first read barrier."""
+    return _after(f"{node} serves no data until it has caught up with its cluster", failure)
+
+
+def _after(what: str, failure: Denied) -> Denied:
+    """Return the error of a failed read barrier, in a form that makes clients try another node."""
+    reason = Reason.NO_QUORUM if failure.reason is Reason.DEADLINE else failure.reason
+    text = f"{what}: {failure.message}"
+    return Denied(reason, Outcome.NOT_APPLIED, text, failure.leader, failure.retry_after_ms)
+
+
+class Submission:
+    """Submits one command in the name of its caller, whom `apply` then authorizes."""
+
+    __slots__ = (
+        "_attempts",
+        "_command",
+        "_context",
+        "_deadline",
+        "_done",
+        "_failure",
+        "_is_cancelled",
+        "_is_current",
+        "_keeper",
+        "_pending",
+    )
+
+    def __init__(  # noqa: PLR0917 - the last three are the arguments of `Node.submit`
+        self,
+        keeper: Gatekeeper,
+        attempts: Attempts,
+        context: RequestContext,
+        command: Command,
+        deadline: float,
+        done: Done,
+    ) -> None:
+        self._keeper, self._attempts, self._context = keeper, attempts, context
+        self._command, self._deadline, self._done = command, deadline, done
+        self._pending: Cancellable | None = None
+        self._is_cancelled = self._is_current = False
+        self._failure: Denied | None = None
+        self._attempt()
+
+    def cancel(self) -> None:
+        self._is_cancelled = True
+        if self._pending is not None:
+            self._pending.cancel()
+
+    def _attempt(self, failure: Denied | None = None) -> None:
+        """`failure` is the error with which the node has failed to catch up."""
+        node, credential, command = self._keeper.node, self._context.credential, self._command
+        machine = node.machine
+        access = machine.access
+        if credential.login is not None and credential.login.kind is LoginKind.REVOCABLE:
+            # `apply` sees only the password behind a login, so it cannot notice a logout.
+            if not self._is_current:
+                self._catch_up()
+                return
+            if failure is not None:
+                self._done(unverified(failure))
+                return
+        is_valid = credential.rights(access, node.unix_ms) is not None
+        if is_valid and (credential.is_recovery or not node.serving.is_locked):
+            if machine.version >= ACCESS_SINCE:  # the recovery token is valid in every version
+                command = credential.wrap(access, command)  # type: ignore[arg-type]  # handlers never wrap
+        elif (mode := node.serving.mode) is Mode.ON or (mode is Mode.DRY_RUN and credential.proofs):
+            if not self._is_current:
+                self._catch_up()
+                return
+            if mode is Mode.ON:
+                self._refuse(failure)
+                return
+        self._pending = self._attempts.submit(command, self._deadline, self._on_outcome)
+
+    def _catch_up(self) -> None:
+        self._is_current = True
+        deadline = min(self._deadline, self._keeper.node.now() + CATCH_UP_S)
+        self._attempts.read_barrier(deadline, self._on_caught_up)
+
+    def _on_caught_up(self, failure: Denied | None) -> None:
+        self._failure = failure
+        if not self._is_cancelled:
+            self._attempt(failure)
+
+    def _refuse(self, failure: Denied | None) -> None:
+        keeper, context = self._keeper, self._context
+        if failure is not None and context.credential.proofs:
+            self._done(unverified(failure))
+            return
+        node = keeper.node
+        is_locked = node.serving.is_locked
+        denial = LOCKED if is_locked else context.credential.rejection(node.machine.access)
+        keeper.report(context, denial)
+        self._done(denied_for(context, denial.refused))
+
+    def _on_outcome(self, outcome: Answer | Denied) -> None:
+        if outcome.__class__ is not Answer or (denial := outcome.denial) is None:
+            self._done(outcome)
+            return
+        keeper, context = self._keeper, self._context
+        is_refused = outcome.result == denial.refused
+        if denial.refused.reason is Reason.UNAUTHENTICATED and context.credential.proofs:
+            if is_refused and not self._is_current:  # the command has left no trace
+                self._catch_up()
+                return
+            if is_refused and self._failure is not None:  # this node may have named a stale caller
+                self._done(unverified(self._failure))
+                return
+            if denial == NO_CREDENTIAL:
+                denial = context.credential.rejection(keeper.node.machine.access)
+        keeper.report(context, denial, outcome)
+        is_about_access = denial.refused.reason is not Reason.SESSION_EXPIRED
+        self._done(
+            denied_for(context, denial.refused) if is_refused and is_about_access else outcome
+        )

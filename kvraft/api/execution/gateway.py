@@ -1,0 +1,413 @@
+"""The interface between request handlers and the node: submit, read, watch and acquire.
+
+Each operation takes the request context, and raises CallError if the request cannot start. The node
+delivers each result exactly once, through a callback, which avoids one asyncio task per request.
+
+Every operation is subject to access control. `apply` authorizes a command, a watch needs READ on
+its keys, and a read states its need (`kvraft.api.common.needs`).
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import ceil, inf
+from typing import Final, Protocol, TypeVar, cast
+
+from kvraft.api.access.audit import AUDITED, Audited, Revocation
+from kvraft.api.access.gatekeeper import Attempts, Gatekeeper, Submission, not_caught_up
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, denied_error
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.needs import PUBLIC
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.core.access import Owner
+from kvraft.core.access_commands import Mode
+from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason, Release, Request
+from kvraft.core.limits import ApplyLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.state import EMPTY_REVISION
+from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Need
+from kvraft.replica.interface import Node
+from kvraft.replica.locks import Waiter
+from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.retries import Cancellable
+from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
+from kvraft.v1 import kv_pb2
+
+T = TypeVar("T")
+FRESH_STATE_WAIT_S = 0.25
+"""Time for which a node waits to apply the latest writes before it reports its own state."""
+_OFF: Final = Mode.OFF
+_LOCAL: Final = ReadOptions(serializable=True)
+
+
+class GetState(Protocol):
+    def __call__(self, need: Need | None = None, /) -> StateMachine:
+        """Return the state machine for an immediate read, or raise the read's error.
+
+        Each call checks the caller's rights in that state. `need` replaces the read's own need.
+        """
+
+
+class Gateway:
+    """Request handlers read and write the node's data only through this class."""
+
+    def __init__(
+        self, node: Node, limits: ServiceLimits, gatekeeper: Gatekeeper | None = None
+    ) -> None:
+        """All gateways of a node share one `gatekeeper`."""
+        self._node = node
+        self._attempts: Attempts = node
+        self._serving = node.serving
+        self.gatekeeper = gatekeeper or Gatekeeper(node)
+        self._limits = limits
+        self.now = node.now
+        self.endpoints = node.endpoints
+        self._confirmed_at = -inf
+        """Start time of the last successful read barrier. The local state is at least that new."""
+
+    def context(  # noqa: PLR0917 - the fields of the context
+        self,
+        caller: str,
+        cluster: str | None,
+        timeout: float | None,
+        metadata: Sequence[tuple[str, str]] = (),
+        credential: Credential = ABSENT,
+        method: str = "",
+    ) -> RequestContext:
+        """Create the context of a new request; raise CallError if it names another cluster.
+
+        The cluster name is checked per request, because a client may reconnect between requests.
+        """
+        if cluster is not None and cluster != (name := self._node.cluster_name):
+            own = f"the cluster {name}" if name else "a cluster without a name (see --cluster)"
+            text = f"{self._node.name} is a node of {own}, but the call is meant for the cluster "
+            raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
+        if credential == self.gatekeeper.recovery:
+            credential = self.gatekeeper.recovering(caller)
+        elif credential.login is not None or credential.is_derived:
+            credential = self.admitted(credential)
+        return RequestContext(caller, cluster, self.now(), timeout, metadata, credential, method)
+
+    def admitted(self, credential: Credential) -> Credential:
+        """Return the credential for a new call. A login's lifetime is judged at this moment.
+
+        Until the cluster can store logins, the token that is derived from a password is all that a
+        login can return. Afterwards, that token would bypass the lifetime.
+        """
+        node = self._node
+        if credential.login is not None:
+            return credential.for_new_call(node.machine.access, node.unix_ms)
+        if credential.is_derived and self._limits.login_ttl_s:
+            is_old = node.machine.version < LIFE_CYCLES_SINCE and self._serving.has_caught_up
+            return credential if is_old else OUTLIVED
+        return credential
+
+    def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
+        """Replicate and apply a command, then call `done` with the result.
+
+        If a handle is returned, the caller cancels it when its client goes away.
+        """
+        deadline = context.deadline(self._limits)
+        bare = command.mutation if command.__class__ is Request else command
+        if bare.__class__ in AUDITED and self.gatekeeper.audit.is_enabled:
+            self._submit_audited(context, command, cast("Audited", bare), deadline, done)
+            return None
+        if context.credential.proofs or self._may_refuse():
+            return Submission(self.gatekeeper, self._attempts, context, command, deadline, done)
+        return self._attempts.submit(command, deadline, done)
+
+    def _submit_audited(
+        self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
+    ) -> None:
+        """Submit a command without a handle, so that a client cannot escape the log by leaving."""
+        keeper, node = self.gatekeeper, self._node
+        rights = partial(keeper.rights, context)
+
+        def submit(failure: Denied | None = None) -> None:
+            finish = done
+            if not isinstance(bare, Revocation):
+                finish = keeper.audit.recording(context, rights, bare, done)
+            else:
+                owner, caller = _owner_of(node.machine, bare), rights()
+                if failure or (owner and not (caller and caller.user_id == owner.user_id)):
+                    name = owner and owner.name
+                    finish = keeper.audit.recording(context, rights, bare, done, owner=name)
+            Submission(keeper, self._attempts, context, command, deadline, finish)
+
+        if _is_target_unknown(node.machine, bare) and (
+            context.credential.proofs or self._may_refuse()
+        ):
+            self._attempts.read_barrier(deadline, submit)  # this node may not know the owner yet
+        else:
+            submit()
+
+    def read(
+        self,
+        context: RequestContext,
+        options: ReadOptions,
+        done: Callable[[GetState], None],
+        reads: int = 1,
+        need: Need | None = None,
+    ) -> None:
+        """Call `done` as soon as the local state is fresh enough for the requested consistency.
+
+        `reads` is the number of client reads that share the callback. Serializable reads and reads
+        at a past revision need no quorum once the node may serve its local state. `need` defaults
+        to the need in the context.
+        """
+        deadline, need = context.deadline(self._limits), need or context.need
+        if options is not LINEARIZABLE and self._is_local(context, need, options):
+            done(partial(self._state, context, need, options, None))
+            return
+        asked_at = self.now()
+
+        def confirmed(denied: Denied | None) -> None:
+            if denied is None:
+                self._confirmed_at = max(self._confirmed_at, asked_at)
+            elif options is not LINEARIZABLE and not self._serves_locally():
+                denied = not_caught_up(self._node.name, denied)
+            done(partial(self._state, context, need, options, denied))
+
+        self._attempts.read_barrier(deadline, confirmed, reads)
+
+    async def view(
+        self,
+        context: RequestContext,
+        view: Callable[[StateMachine], T],
+        options: ReadOptions = LINEARIZABLE,
+        *,
+        need: Need | None = None,
+    ) -> T:
+        """Wait until the state is fresh enough for the read, then return `view(state)`."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        def ready(get_state: GetState) -> None:
+            if future.done():  # the client has cancelled the call
+                return
+            try:
+                future.set_result(view(get_state()))
+            except Exception as error:  # noqa: BLE001 - fail this call, not the node
+                future.set_exception(error)
+
+        self.read(context, options, ready, 1, need)
+        return await future
+
+    async def until_serving(self, context: RequestContext) -> None:
+        """Wait until the node may serve its local state; raise CallError if that takes too long."""
+        if not self._serves_locally():
+            await self.view(context, lambda _: None, _LOCAL, need=PUBLIC)
+
+    async def catch_up(self, context: RequestContext) -> None:
+        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
+
+        A follower learns of a commit some milliseconds after the client that wrote.
+        """
+        if self._node.quorum_reachable():
+            left = min(FRESH_STATE_WAIT_S, context.remaining(self.now()) or inf)
+            brief = context._replace(received_at=self.now(), timeout=left)
+            with suppress(CallError):
+                await self.view(brief, lambda _: None, need=PUBLIC)
+
+    async def watch(
+        self,
+        context: RequestContext,
+        spec: WatchSpec,
+        start: int | None,
+        *,
+        progress_ms: int,
+        notify: Callable[[], None],
+    ) -> Watcher:
+        """Open a watch at revision `start` (None means now). The caller must close the watch.
+
+        The watch ends as soon as the caller may no longer read all of its keys.
+        """
+        opened: list[Watcher] = []
+        need, permit = spec.need(), self.gatekeeper.permit(context)
+
+        def open_watch(_state: object = None) -> None:
+            outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
+            if isinstance(outcome, Denied):
+                raise denied_error(outcome)
+            if isinstance(outcome, WatchEnd):
+                raise self.watch_error(outcome)
+            opened.append(outcome)
+
+        if start is not None:
+            await self.until_serving(context)
+            await self.gatekeeper.require(context, need)
+            self.gatekeeper.check_local(context, need)
+            open_watch()
+            return opened[0]
+        try:
+            await self.view(context, open_watch, need=need)
+        except BaseException:  # the call may be cancelled after the watch was opened
+            for watcher in opened:
+                watcher.close()
+            raise
+        return opened[0]
+
+    def acquire(
+        self, context: RequestContext, command: Acquire, notify: Callable[[], None]
+    ) -> Waiter:
+        """Submit a lock request, and return a handle that tracks it. The caller must close the
+        handle. `notify` is called whenever the state of the request changes.
+        """
+        node, deadline = self._node, context.deadline(self._limits)
+        submit = None
+        if context.credential.proofs or self._may_refuse():
+            submit = partial(Submission, self.gatekeeper, node, context)
+        permit = self.gatekeeper.permit(context)
+        waiter = node.locks.acquire(command, deadline, notify, permit, submit)
+        if isinstance(waiter, Denied):
+            raise denied_error(waiter)
+        return waiter
+
+    # -- Node data for response headers and errors
+
+    @property
+    def cluster_id(self) -> int:
+        """The random ID of this node's cluster; 0 until the node has joined one."""
+        return self._node.machine.cluster_id
+
+    @property
+    def revision(self) -> int:
+        """The newest revision that this node has applied."""
+        return self._node.machine.revision
+
+    @property
+    def answered_revision(self) -> int:
+        """The newest revision that this node has applied, or has reported for an etcd write."""
+        return max(self._node.machine.revision, self._node.retries.revision)
+
+    @property
+    def oldest_etcd_watch(self) -> int:
+        """The oldest revision from which a watch of etcd's API can start."""
+        machine = self._node.machine
+        trimmed = machine.compacted_revision
+        return max(machine.etcd_floor, trimmed + 1 if trimmed > EMPTY_REVISION else EMPTY_REVISION)
+
+    def since_applied_ms(self) -> int:
+        """Return the time since the last applied entry, by which the state's cluster time lags."""
+        return int((self.now() - self._node.applied_at) * 1000)
+
+    @property
+    def is_leader(self) -> bool:
+        return self._node.leader == self._node.name
+
+    @property
+    def apply_limits(self) -> ApplyLimits:
+        """The limits that are stored in the state machine, and so are equal on all nodes."""
+        return self._node.machine.limits
+
+    @property
+    def overload(self) -> Denied | None:
+        """The error with which an overloaded node rejects new commands; None if not overloaded."""
+        return self._node.overloaded
+
+    def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
+        node = self._node
+        header.cluster_id = node.machine.cluster_id
+        header.node = node.name
+        header.revision = revision
+        header.raft_term = node.term
+
+    def fill_read_header(
+        self, header: kv_pb2.ResponseHeader, machine: StateMachine, options: ReadOptions
+    ) -> None:
+        """Fill the response header. For a serializable read, include the data's staleness."""
+        self.fill_header(header, machine.revision)
+        if options.serializable and options.revision is None and self._confirmed_at > -inf:
+            header.age_ms = ceil(self._age_ms())
+
+    def watch_error(self, end: WatchEnd) -> CallError:
+        """Return the error that closes a watch, with the revision from which to resume."""
+        more = {"resume_revision": str(end.resume_revision)}
+        if end.oldest_revision is not None:
+            more["oldest_revision"] = str(end.oldest_revision)
+        leader = self._node.leader if end.reason is Reason.SHUTTING_DOWN else None
+        return CallError(end.reason, Outcome.NOT_APPLIED, end.message, leader=leader, more=more)
+
+    def _may_refuse(self) -> bool:
+        """Return whether a command without a credential needs an authorization check."""
+        return bool(self._node.machine.access.revision) or self._serving.requires_access
+
+    # -- Reads
+
+    def _serves_locally(self) -> bool:
+        """Return whether this API may serve local state, by the rule in `replica/serving.py`."""
+        return self._serving.has_caught_up
+
+    def _age_ms(self) -> float:
+        """Return an upper bound on the staleness of this node's state; infinite if unknown."""
+        return (self.now() - self._confirmed_at) * 1000
+
+    def _is_local(self, context: RequestContext, need: Need, options: ReadOptions) -> bool:
+        """Return whether the local state can serve a read without a read barrier."""
+        if not self._serves_locally():
+            return False
+        machine, mode = self._node.machine, self._serving.mode
+        if machine.revision < max(options.min_revision, options.revision or 0):
+            return False  # this node may be lagging, so check with a read barrier
+        if mode is not _OFF and self.gatekeeper.would_refuse(context, need):
+            return False  # the same applies to rights
+        if options.revision is not None:  # the data cannot be stale, but the rights can
+            return mode is not Mode.ON or options.serializable or not self._node.quorum_reachable()
+        is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
+        return options.serializable and is_fresh
+
+    def _state(
+        self,
+        context: RequestContext,
+        need: Need,
+        options: ReadOptions,
+        denied: Denied | None,
+        own_need: Need | None = None,
+    ) -> StateMachine:
+        if denied is not None:
+            raise denied_error(denied)
+        machine = self._node.machine
+        if self._serving.mode is not _OFF:
+            keeper = self.gatekeeper
+            check = keeper.check if options is LINEARIZABLE else keeper.check_local
+            check(context, own_need or need)
+        if options is LINEARIZABLE:
+            return machine
+        at = machine.revision
+        for field, wanted in (
+            ("min_revision", options.min_revision),
+            ("revision", options.revision or 0),
+        ):
+            if at < wanted:
+                text = f"{field}: requested {wanted}, but the store is only at revision {at}"
+                raise CallError(Reason.FUTURE, Outcome.NOT_APPLIED, text, actual=at)
+        if options.revision is not None and options.revision < machine.compacted_revision:
+            oldest = machine.compacted_revision
+            text = f"revision: {options.revision} is compacted; the oldest revision is {oldest}"
+            more = {"oldest_revision": str(oldest)}
+            raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text, more=more)
+        limit = options.max_age_ms
+        if options.serializable and limit is not None and (age_ms := self._age_ms()) > limit:
+            text = f"this node's data may be {age_ms:.0f} ms old, which exceeds max_age_ms={limit}"
+            raise CallError(
+                Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, limit=limit, actual=int(age_ms)
+            )
+        return machine
+
+
+def _owner_of(machine: StateMachine, command: Revocation) -> Owner | None:
+    if isinstance(command, LeaseRevoke):
+        return machine.lease_user(command.lease_id)
+    return machine.lock_user(command)
+
+
+def _is_target_unknown(machine: StateMachine, command: Audited) -> bool:
+    """Return whether a state lacks the lease or the fencing token that a command revokes."""
+    match command:
+        case LeaseRevoke(lease_id):
+            return not machine.has_lease(lease_id)
+        case Release(fence=fence) if fence is not None:
+            return not machine.holds(fence.lock, fence.token)
+    return False

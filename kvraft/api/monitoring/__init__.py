@@ -1,0 +1,1 @@
+"""What a node reports about itself: its health and its remaining capacity."""

@@ -1,0 +1,1 @@
+"""The request handlers of kvraft's own API."""

@@ -1,0 +1,477 @@
+"""KVService: reads, writes and transactions of keys."""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import count, islice
+from typing import Any, Final, NamedTuple
+
+from kvraft.api.common.errors import CallError, invalid, require
+from kvraft.api.common.requests import (
+    LINEARIZABLE,
+    ConditionReader,
+    ReadOptions,
+    conditional,
+    identified,
+    is_serializable,
+    least,
+    none_set,
+    page_limit,
+)
+from kvraft.api.execution.calls import (
+    Answering,
+    Calls,
+    CommandCall,
+    ReadCall,
+    SlicedRead,
+    UnaryCall,
+)
+from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.commands import (
+    Action,
+    ActionKind,
+    CompareAndSet,
+    Delete,
+    DeleteRange,
+    DetachingUpdate,
+    Expect,
+    Get,
+    GetRange,
+    Operation,
+    Put,
+    Txn,
+    Update,
+)
+from kvraft.core.history import PastPage
+from kvraft.core.keyspace import prefix_end
+from kvraft.core.limits import RequestLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import (
+    CasResult,
+    DeleteResult,
+    GetResult,
+    KeyValue,
+    OperationResult,
+    Page,
+    PutResult,
+    Result,
+    TxnResult,
+    Unmet,
+    UpdateResult,
+    bounded,
+)
+from kvraft.core.validation import at, name_refusal, not_within, range_refusal, too_large, too_many
+from kvraft.replica.outcomes import Answer, Denied
+from kvraft.v1 import kv_pb2, watch_pb2
+
+_Put = kv_pb2.PutRequest | kv_pb2.OperationPut
+_Update = kv_pb2.UpdateRequest | kv_pb2.OperationUpdate
+_Delete = kv_pb2.DeleteRequest | kv_pb2.OperationDelete
+_Written = kv_pb2.PutResponse | kv_pb2.PutResult | kv_pb2.UpdateResponse | kv_pb2.UpdateResult
+_Txn = kv_pb2.TxnRequest | kv_pb2.OperationTxn
+
+# -- Prefixes and ranges of keys
+
+
+class Span(NamedTuple):
+    """The key range start <= key < end. If `end` is None, the range has no upper bound."""
+
+    start: bytes
+    end: bytes | None
+
+
+def span_of(
+    request: kv_pb2.ListRequest | kv_pb2.OperationList | _Delete | watch_pb2.WatchRequest,
+    limits: RequestLimits,
+) -> Span:
+    """Return a request's prefix or key range; raise CallError if it is invalid or missing."""
+    match request.WhichOneof("target"):
+        case "prefix":
+            require(too_large("prefix", len(request.prefix), limits.key_bytes))
+            return Span(request.prefix, prefix_end(request.prefix))
+        case "range":
+            given = request.range
+            span = Span(given.start, given.end if given.HasField("end") else None)
+            require(range_refusal(*span, limits))
+            return span
+        case _:
+            raise none_set("target: ", request.DESCRIPTOR.oneofs_by_name["target"].fields)
+
+
+def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
+    """Return the part of the requested key range that follows the key `after`."""
+    span = span_of(request, limits)
+    if not request.HasField("after"):
+        return span
+    require(too_large("after", len(request.after), limits.key_bytes))
+    return Span(max(span.start, request.after + b"\0"), span.end)
+
+
+def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions:
+    """Return the options of a read request; raise CallError if an option is invalid."""
+    has = request.HasField
+    is_default = request.consistency in (0, kv_pb2.CONSISTENCY_LINEARIZABLE)
+    if is_default and not (request.min_revision or has("revision") or has("max_age_ms")):
+        return LINEARIZABLE  # fast path for the default options
+    return ReadOptions(
+        is_serializable(request.consistency),
+        least("min_revision", request.min_revision, 0),
+        least("revision", request.revision, 1) if has("revision") else None,
+        least("max_age_ms", request.max_age_ms, 0) if has("max_age_ms") else None,
+    )
+
+
+# -- Converting requests to commands, which `core.validation` checks
+
+
+PLAIN: Final = {
+    "set": ActionKind.SET,
+    "add": ActionKind.ADD,
+    "min": ActionKind.MIN,
+    "max": ActionKind.MAX,
+    "append": ActionKind.APPEND,
+    "set_if_absent": ActionKind.SET_IF_ABSENT,
+}
+"""Update actions whose operand is a plain protobuf value rather than a nested message."""
+
+
+def _lease(
+    request: _Put | _Update | kv_pb2.CompareAndSetRequest,
+) -> tuple[int | None, int | None]:
+    has = request.HasField
+    return (
+        request.lease_id if has("lease_id") else None,
+        request.ttl_ms if has("ttl_ms") else None,
+    )
+
+
+def put_command(request: _Put) -> Put:
+    key, value = request.key, request.value
+    return Put(key, value, *_lease(request), request.keep_lease, request.return_previous)
+
+
+def cas_command(request: kv_pb2.CompareAndSetRequest) -> CompareAndSet:
+    given = request.expect
+    has = given.HasField
+    expect = Expect(
+        absent=given.absent,
+        value=given.value if has("value") else None,
+        version=given.version if has("version") else None,
+        mod_revision=given.mod_revision if has("mod_revision") else None,
+        create_revision=given.create_revision if has("create_revision") else None,
+    )
+    return CompareAndSet(request.key, request.value, expect, *_lease(request), request.keep_lease)
+
+
+def delete_command(request: _Delete, limits: RequestLimits) -> Delete | DeleteRange:
+    target = request.WhichOneof("target")
+    if target == "key":
+        return Delete(request.key, request.return_previous)
+    if request.return_previous:
+        raise invalid(f"return_previous: only allowed with key, not with {target or 'no target'}")
+    return DeleteRange(*span_of(request, limits))
+
+
+def update_command(request: _Update, limits: RequestLimits) -> Update:
+    if request.actions or not request.detach:
+        require(not_within("actions", len(request.actions), limits.actions))
+    actions = tuple(map(_action, request.actions, count()))
+    kind = DetachingUpdate if request.detach else Update
+    return kind(request.key, actions, *_lease(request))
+
+
+def _action(given: kv_pb2.Action, index: int) -> Action:
+    kind = given.WhichOneof("kind")
+    if kind in PLAIN:
+        return Action(PLAIN[kind], getattr(given, kind))
+    match kind:
+        case "delete":
+            return Action(ActionKind.DELETE)
+        case "json_set":
+            text = given.json_set.value.encode()
+            return Action(ActionKind.JSON_SET, text, given.json_set.pointer)
+        case "json_add":
+            delta = given.json_add.WhichOneof("delta")
+            if delta is None:
+                raise invalid(
+                    f"actions[{index}].json_add: either `integer` or `number` must be set"
+                )
+            number = getattr(given.json_add, delta)
+            return Action(ActionKind.JSON_ADD, number, given.json_add.pointer)
+        case "json_remove":
+            return Action(ActionKind.JSON_REMOVE, None, given.json_remove.pointer)
+        case _:
+            raise none_set(f"actions[{index}]: ", kv_pb2.Action.DESCRIPTOR.fields)
+
+
+# -- Converting transactions
+
+
+def txn_command(request: kv_pb2.TxnRequest, limits: RequestLimits) -> Txn:
+    """Convert a request into a transaction; raise CallError if it is malformed or too large."""
+    require(too_large("request", request.ByteSize(), limits.request_bytes))
+    return _Reader(limits).txn(request, "")
+
+
+class _Reader:
+    """Converts a protobuf transaction, and limits its total number of operations."""
+
+    def __init__(self, limits: RequestLimits) -> None:
+        self._limits = limits
+        self._operations = 0
+        self._conditions = ConditionReader(limits)
+
+    def txn(self, given: _Txn, place: str) -> Txn:
+        condition = None
+        if given.HasField("condition"):
+            condition = self._conditions.read(given.condition, f"{place}condition")
+        then = self._operations_of(given.then, f"{place}then")
+        orelse = self._operations_of(given.otherwise, f"{place}otherwise")
+        return Txn(condition, then, orelse)
+
+    def _operations_of(
+        self, given: Sequence[kv_pb2.Operation], place: str
+    ) -> tuple[Operation, ...]:
+        self._operations += len(given)
+        refused = too_many("operations in all", self._operations, self._limits.txn_operations)
+        require(refused and at(place, refused))
+        return tuple(self._operation(each, f"{place}[{index}]") for index, each in enumerate(given))
+
+    def _operation(self, given: kv_pb2.Operation, place: str) -> Operation:
+        if given.WhichOneof("kind") == "txn":
+            return self.txn(given.txn, f"{place}.")
+        try:
+            return self._plain(given)
+        except CallError as error:
+            raise error.at(place) from None
+
+    def _plain(self, given: kv_pb2.Operation) -> Operation:
+        limits = self._limits
+        match given.WhichOneof("kind"):
+            case "get":
+                return Get(given.get.key)
+            case "list":
+                span = span_of(given.list, limits)
+                limit = page_limit(given.list.limit, limits.page_entries)
+                return GetRange(span.start, span.end, limit, given.list.keys_only)
+            case "put":
+                return put_command(given.put)
+            case "delete":
+                return delete_command(given.delete, limits)
+            case "update":
+                return update_command(given.update, limits)
+            case _:
+                raise none_set("", kv_pb2.Operation.DESCRIPTOR.fields)
+
+
+# -- Writing results into responses
+
+
+def fill_entry(entry: kv_pb2.Entry, found: KeyValue, *, with_value: bool = True) -> None:
+    """Copy a stored key into a response. If `with_value` is false, mark the value as omitted."""
+    entry.key = found.key
+    if with_value and not found.value_omitted:
+        entry.value = found.value
+    else:
+        entry.value_omitted = True
+    entry.create_revision = found.create_revision
+    entry.mod_revision = found.mod_revision
+    entry.version = found.version
+    if found.lease_id:
+        entry.lease_id = found.lease_id
+
+
+def fill_unmet(into: kv_pb2.Unmet, unmet: Unmet) -> None:
+    """Report a failed condition: the clause that was false, and the keys' current values."""
+    into.clause = unmet.clause
+    into.mismatched.extend(unmet.mismatched)
+    for found in unmet.entries:
+        fill_entry(into.entries.add(), found)
+    into.SetInParent()
+
+
+def fill_delete(
+    response: kv_pb2.DeleteResponse | kv_pb2.DeleteResult, result: DeleteResult
+) -> None:
+    response.deleted = result.deleted
+    if result.previous is not None:
+        fill_entry(response.previous, result.previous)
+
+
+def fill_cas(response: kv_pb2.CompareAndSetResponse, result: CasResult) -> None:
+    response.succeeded = result.succeeded
+    if result.entry is not None:
+        fill_entry(response.entry, result.entry)
+
+
+def fill_written(response: _Written, result: PutResult | UpdateResult, reply_bytes: int) -> None:
+    """Copy a key's new and old value into a response. Omit the old value if it does not fit."""
+    if result.entry is not None:
+        fill_entry(response.entry, result.entry)
+    if result.previous is not None:
+        size = len(result.previous.value) + (len(result.entry.value) if result.entry else 0)
+        fill_entry(response.previous, result.previous, with_value=size <= reply_bytes)
+
+
+def fill_txn(
+    response: kv_pb2.TxnResponse | kv_pb2.TxnResult, result: TxnResult, reply_bytes: int
+) -> None:
+    response.succeeded = result.unmet is None
+    if result.unmet is not None:
+        fill_unmet(response.unmet, result.unmet)
+    for each in result.results:
+        _fill_operation(response.results.add(), each, reply_bytes)
+
+
+def _fill_operation(
+    into: kv_pb2.OperationResult, result: OperationResult, reply_bytes: int
+) -> None:
+    """Add an operation's result, even if empty, because clients match results by position."""
+    match result:
+        case GetResult():
+            into.get.SetInParent()
+            if result.entry is not None:
+                fill_entry(into.get.entry, result.entry)
+        case Page():
+            into.list.SetInParent()
+            into.list.more = result.more
+            for found in result.entries:
+                fill_entry(into.list.entries.add(), found)
+        case PutResult():
+            fill_written(into.put, result, reply_bytes)
+        case DeleteResult():
+            into.delete.SetInParent()
+            fill_delete(into.delete, result)
+        case UpdateResult():
+            into.update.SetInParent()
+            fill_written(into.update, result, reply_bytes)
+        case TxnResult():
+            fill_txn(into.txn, result, reply_bytes)
+
+
+# -- The service, used by both unary calls and pipelines
+
+
+class KeyValueService:
+    def __init__(self, calls: Calls) -> None:
+        self.calls, self._gateway = calls, calls.gateway
+        self._limits = calls.requests
+        self._reply_bytes = calls.limits.reply_bytes
+        written = partial(fill_written, reply_bytes=self._reply_bytes)
+        self._write_put = self._writer(PutResult, written)
+        self._write_update = self._writer(UpdateResult, written)
+        self._write_delete = self._writer(DeleteResult, fill_delete)
+        self._write_cas = self._writer(CasResult, fill_cas)
+
+    def get(self, request: kv_pb2.GetRequest) -> UnaryCall[kv_pb2.GetResponse]:
+        key, options = request.key, read_options(request)
+        require(name_refusal("key", key, self._limits.key_bytes))
+
+        def write(response: kv_pb2.GetResponse, machine: StateMachine) -> None:
+            self._gateway.fill_read_header(response.header, machine, options)
+            found = machine.get(key)
+            if found is not None:
+                fill_entry(response.entry, found)
+
+        need = Grant(Verb.READ, key, key + b"\0")
+        if options.revision is None:
+            return ReadCall(write, options, need)
+        past = PastPage(key, need.end, options.revision, limit=1, max_bytes=1)
+
+        def go_on(response: kv_pb2.GetResponse, machine: StateMachine) -> bool:
+            self._gateway.fill_header(response.header, machine.revision)
+            is_complete = machine.read_past(past)
+            for found in past.entries:
+                fill_entry(response.entry, found)
+            return is_complete
+
+        return SlicedRead(go_on, options, need)
+
+    def list(self, request: kv_pb2.ListRequest) -> UnaryCall[kv_pb2.ListResponse]:
+        limits = self._limits
+        span, options = page_span(request, limits), read_options(request)
+        limit = page_limit(request.limit, limits.page_entries)
+        keys_only, size = request.keys_only, limits.page_bytes
+
+        def write(response: kv_pb2.ListResponse, machine: StateMachine) -> None:
+            self._gateway.fill_read_header(response.header, machine, options)
+            page = machine.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
+            _add_entries(response, page.entries)
+            response.more = page.more
+
+        # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
+        is_empty = span.end is not None and span.start >= span.end
+        need = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
+        at = options.revision
+        if at is None:
+            return ReadCall(write, options, need)
+        past = PastPage(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
+
+        def go_on(response: kv_pb2.ListResponse, machine: StateMachine) -> bool:
+            self._gateway.fill_header(response.header, machine.revision)
+            is_complete = machine.read_past(past)
+            _add_entries(response, islice(past.entries, len(response.entries), None))
+            response.more = past.more
+            return is_complete
+
+        return SlicedRead(go_on, options, need)
+
+    def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
+        command = put_command(request)
+        return CommandCall(conditional(command, request, self._limits), self._write_put)
+
+    def delete(self, request: kv_pb2.DeleteRequest) -> CommandCall[kv_pb2.DeleteResponse]:
+        command = delete_command(request, self._limits)
+        return CommandCall(conditional(command, request, self._limits), self._write_delete)
+
+    def compare_and_set(
+        self, request: kv_pb2.CompareAndSetRequest
+    ) -> CommandCall[kv_pb2.CompareAndSetResponse]:
+        """Write a key if it is in the expected state. A mismatch is not reported as an error."""
+        command = cas_command(request)
+        return CommandCall(conditional(command, request, self._limits), self._write_cas)
+
+    def update(self, request: kv_pb2.UpdateRequest) -> CommandCall[kv_pb2.UpdateResponse]:
+        """Apply a list of actions to one key, in order and atomically."""
+        command = update_command(request, self._limits)
+        return CommandCall(conditional(command, request, self._limits), self._write_update)
+
+    def txn(self, request: kv_pb2.TxnRequest) -> CommandCall[kv_pb2.TxnResponse]:
+        """Evaluate a condition, then run the operations of one branch atomically."""
+        command = txn_command(request, self._limits)
+        return CommandCall(identified(command, request, self._limits), self._write_txn)
+
+    def _writer(
+        self, kind: type[Result], fill: Callable[[Any, Any], None]
+    ) -> Callable[[Any, Answer | Denied], None]:
+        kinds = (kind, Unmet)
+
+        def write(response: Any, answer: Answer | Denied) -> None:
+            result = self.calls.result_of(response.header, answer, kinds)
+            if isinstance(result, Unmet):
+                fill_unmet(response.unmet, result)
+            else:
+                fill(response, result)
+
+        return write
+
+    def _write_txn(self, response: kv_pb2.TxnResponse, answer: Answer | Denied) -> None:
+        result = self.calls.result_of(response.header, answer, TxnResult)
+        fill_txn(response, result, self._reply_bytes)
+        if response.ByteSize() > self.calls.limits.txn_reply_bytes:
+            del response.results[:]
+            response.ClearField("unmet")
+            fill_txn(response, bounded(result, 0), self._reply_bytes)
+
+    Get = Answering(get, kv_pb2.GetResponse)
+    List = Answering(list, kv_pb2.ListResponse)  # noqa: A003 - the method above
+    Put = Answering(put, kv_pb2.PutResponse)
+    Delete = Answering(delete, kv_pb2.DeleteResponse)
+    CompareAndSet = Answering(compare_and_set, kv_pb2.CompareAndSetResponse)
+    Update = Answering(update, kv_pb2.UpdateResponse)
+    Txn = Answering(txn, kv_pb2.TxnResponse)
+
+
+def _add_entries(response: kv_pb2.ListResponse, entries: Iterable[KeyValue]) -> None:
+    add = response.entries.add
+    for found in entries:
+        fill_entry(add(), found)

@@ -1,0 +1,275 @@
+"""LockService: acquire, release and inspect locks."""
+
+import asyncio
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import Any, Final, cast
+
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import require
+from kvraft.api.common.needs import Visibility
+from kvraft.api.common.requests import (
+    LINEARIZABLE,
+    identified,
+    no_choice,
+    page_limit,
+    require_understood,
+)
+from kvraft.api.execution.calls import (
+    AcquireCall,
+    Answering,
+    Calls,
+    CommandCall,
+    ReadCall,
+    Send,
+)
+from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
+from kvraft.core.limits import RequestLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import (
+    AcquireResult,
+    Ending,
+    LockDescription,
+    LockRequestDescription,
+    LockRequestState,
+    ReleaseResult,
+)
+from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
+from kvraft.replica.locks import Waiter
+from kvraft.replica.outcomes import Answer, Denied
+from kvraft.v1 import lock_pb2
+
+# -- Converting requests and results
+
+
+MODES: Final = {
+    lock_pb2.LOCK_MODE_UNSPECIFIED: LockMode.EXCLUSIVE,
+    **{each.value: each for each in LockMode},
+}
+ENDINGS: Final = {
+    Ending.RELEASED: lock_pb2.ACQUISITION_END_RELEASED,
+    Ending.TIMED_OUT: lock_pb2.ACQUISITION_END_TIMED_OUT,
+    Ending.UNATTENDED: lock_pb2.ACQUISITION_END_UNATTENDED,
+    Ending.LEASE_EXPIRED: lock_pb2.ACQUISITION_END_LEASE_EXPIRED,
+    Ending.LEASE_REVOKED: lock_pb2.ACQUISITION_END_LEASE_REVOKED,
+}
+
+
+def acquire_command(request: lock_pb2.AcquireRequest, limits: RequestLimits) -> Acquire:
+    """Convert a request into an Acquire command with sorted lock names, or raise CallError."""
+    require_understood(request.must_understand)
+    require(not_within("names", len(request.names), limits.acquired_locks))
+    mode = MODES.get(request.mode)
+    if mode is None:
+        raise no_choice("mode", lock_pb2.LockMode.DESCRIPTOR, request.mode)
+    has, carrier = request.HasField, request.WhichOneof("carrier")
+    return Acquire(
+        request.key,
+        tuple(sorted(request.names)),
+        mode,
+        request.capacity if mode is LockMode.COUNTED else request.capacity or 1,
+        request.lease_id if carrier == "lease_id" else None,
+        request.ttl_ms if carrier == "ttl_ms" else None,
+        request.owner,
+        request.wait_ms if has("wait_ms") else None,
+        request.max_hold_ms if has("max_hold_ms") else None,
+    )
+
+
+def release_command(request: lock_pb2.ReleaseRequest) -> Release:
+    by = request.WhichOneof("acquisition")
+    return Release(
+        request.key if by == "key" else None,
+        Fence(request.fence.lock, request.fence.token) if by == "fence" else None,
+        request.end_lease,
+    )
+
+
+def fill_acquisition(
+    response: lock_pb2.AcquireResponse, result: AcquireResult, attach_ms: int
+) -> None:
+    """Copy the state of a lock request (queued, granted or finished) into a response."""
+    match result.standing:
+        case LockRequestState.QUEUED:
+            queued = response.queued
+            queued.place, queued.position = result.place, result.position
+            queued.holders.extend(result.holders)
+            queued.lease_id = result.lease_id
+        case LockRequestState.GRANTED:
+            granted = response.granted
+            granted.place, granted.lease_id = result.place, result.lease_id
+            granted.attach_ms = attach_ms
+            for fence in result.fences:
+                granted.fences.add(lock=fence.lock, token=fence.token)
+        case LockRequestState.ENDED:
+            assert result.ending is not None, "a finished lock request has a cause"
+            response.ended = ENDINGS[result.ending]
+
+
+def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int) -> None:
+    """Copy a lock's holders and waiters into a response. `now_ms` is the current cluster time."""
+    into.name, into.capacity = lock.name, lock.capacity
+    into.holder_count, into.waiter_count = lock.holder_count, lock.waiter_count
+    for places, described in ((into.holders, lock.holders), (into.waiters, lock.waiters)):
+        for each in described:
+            fill_place(places.add(), each, now_ms)
+
+
+def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
+    into.place, into.owner, into.lease_id = place.place, place.owner, place.lease_id
+    into.mode = cast("lock_pb2.LockMode", place.mode)  # both enums use the same numbers
+    into.token = place.token
+    into.age_ms = now_ms - place.since_ms
+    if place.max_hold_ms is not None:
+        into.max_hold_ms = place.max_hold_ms
+
+
+# -- Access control
+
+
+SCAN_LOCKS: Final = 8
+"""A filtered listing reads this many locks at a time, which bounds its work per granted range."""
+
+
+def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> Denial | None:
+    """A lock's description shows no more than the list of locks does."""
+    return None if rights.sees_lock(name) else lacks(rights, Grant.of_key(Verb.LOCK, name))
+
+
+def _visible_locks(
+    machine: StateMachine, rights: Rights, after: bytes | None, prefix: bytes
+) -> Iterator[LockDescription]:
+    """Yield the locks that a user may see, in order. Hidden ranges are skipped without a scan."""
+    grants = [each for each in rights.grants() if each.verb in (Verb.SEE, Verb.LOCK)]
+    cursor = after or b""
+    for _, start, end in sorted(grants, key=lambda each: each.start):
+        if start > cursor:
+            first, _ = machine.list_locks(None, start, 1)
+            yield from (each for each in first if each.name == start and start.startswith(prefix))
+            cursor = start
+        more = True
+        while more:
+            page, more = machine.list_locks(cursor, prefix, SCAN_LOCKS)
+            inside = [each for each in page if end is None or each.name < end]
+            yield from inside
+            cursor = inside[-1].name if inside else cursor
+            more &= len(inside) == len(page)
+
+
+# -- The service
+
+
+class LockService:
+    def __init__(self, calls: Calls) -> None:
+        self.calls, self._gateway = calls, calls.gateway
+        self._limits = calls.requests
+
+    def acquire(self, request: lock_pb2.AcquireRequest) -> AcquireCall[lock_pb2.AcquireResponse]:
+        return AcquireCall(acquire_command(request, self._limits), self._write_state)
+
+    def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:
+        """Record that the client knows that its lock request was granted."""
+        return CommandCall(Confirm(request.key), self._write_confirm)
+
+    def release(self, request: lock_pb2.ReleaseRequest) -> CommandCall[lock_pb2.ReleaseResponse]:
+        """Release the locks of a lock request, or cancel the request if it is still queued."""
+        command = identified(release_command(request), request, self._limits)
+        return CommandCall(command, self._write_release)
+
+    def check_fence(
+        self, request: lock_pb2.CheckFenceRequest
+    ) -> ReadCall[lock_pb2.CheckFenceResponse]:
+        """Return whether a fencing token belongs to a current holder of the lock."""
+        fence = Fence(request.fence.lock, request.fence.token)
+        require(fence_refusal("fence", fence, self._limits))
+
+        def write(response: lock_pb2.CheckFenceResponse, machine: StateMachine) -> None:
+            self._gateway.fill_header(response.header, machine.revision)
+            response.held = machine.holds(fence.lock, fence.token)
+
+        return ReadCall(write, LINEARIZABLE, partial(_may_describe, fence.lock))
+
+    def describe(
+        self, request: lock_pb2.LockServiceDescribeRequest
+    ) -> ReadCall[lock_pb2.LockServiceDescribeResponse]:
+        name = request.name
+        require(name_refusal("name", name, self._limits.lock_name_bytes))
+
+        def write(response: lock_pb2.LockServiceDescribeResponse, machine: StateMachine) -> None:
+            self._gateway.fill_header(response.header, machine.revision)
+            found = machine.describe_lock(name, self.calls.limits.lock_places)
+            if found is not None:
+                fill_lock(response.lock, found, machine.cluster_time_ms)
+
+        return ReadCall(write, LINEARIZABLE, partial(_may_describe, name))
+
+    def list(
+        self, request: lock_pb2.LockServiceListRequest
+    ) -> ReadCall[lock_pb2.LockServiceListResponse]:
+        prefix, after = request.prefix, request.after if request.HasField("after") else None
+        most = self._limits.key_bytes
+        require(
+            too_large("prefix", len(prefix), most) or too_large("after", len(after or b""), most)
+        )
+        limit = page_limit(request.limit, self.calls.limits.lock_page)
+        visible = Visibility()
+
+        def write(response: lock_pb2.LockServiceListResponse, machine: StateMachine) -> None:
+            self._gateway.fill_header(response.header, machine.revision)
+            if visible.rights is not None and visible.hides(Verb.LOCK):
+                found = [*islice(_visible_locks(machine, visible.rights, after, prefix), limit + 1)]
+                response.more, response.header.filtered = len(found) > limit, True
+                del found[limit:]
+            else:
+                found, response.more = machine.list_locks(after, prefix, limit)
+            for each in found:
+                fill_lock(response.locks.add(), each, machine.cluster_time_ms)
+
+        return ReadCall(write, LINEARIZABLE, visible)
+
+    def _write_state(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
+        if waiter.ended is not None:
+            self.calls.result_of(response.header, waiter.ended, AcquireResult)  # raises CallError
+        standing = waiter.take()
+        assert standing is not None, "a response is written only after a change"
+        gateway = self._gateway
+        gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
+        fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
+        is_last = standing.standing is not LockRequestState.QUEUED
+        if is_last:
+            # Mark the result as delivered now: the client may get it even if the send fails.
+            waiter.finish()
+        return is_last
+
+    def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
+        result = self.calls.result_of(response.header, answer, AcquireResult)
+        response.held = result.standing is LockRequestState.GRANTED
+
+    def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
+        response.released = self.calls.result_of(response.header, answer, ReleaseResult).released
+
+    Confirm = Answering(confirm, lock_pb2.ConfirmResponse)
+    Release = Answering(release, lock_pb2.ReleaseResponse)
+    CheckFence = Answering(check_fence, lock_pb2.CheckFenceResponse)
+    Describe = Answering(describe, lock_pb2.LockServiceDescribeResponse)
+    List = Answering(list, lock_pb2.LockServiceListResponse)  # noqa: A003 - the method above
+
+    async def Acquire(
+        self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
+    ) -> None:
+        """Stream the state of a lock request until it is granted, times out or is cancelled."""
+        work, news = self.acquire(request), asyncio.Event()
+        waiter = self._gateway.acquire(context, work.command, news.set)
+        try:
+            while not waiter.is_finished:
+                await news.wait()
+                news.clear()
+                if waiter.has_news:
+                    response = lock_pb2.AcquireResponse()
+                    work.write(response, waiter)
+                    await send(response)
+        finally:
+            waiter.close()

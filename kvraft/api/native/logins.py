@@ -1,0 +1,127 @@
+"""Exchanges a user's name and password for a token, for kvraft's API and for etcd's."""
+
+from collections.abc import Callable
+from functools import partial
+
+from kvraft.api.access.audit import OK, Event, outcome_of
+from kvraft.api.access.passwords import Passwords
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError, denied_error, refused_error
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.needs import PUBLIC
+from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.gateway import Gateway
+from kvraft.core.access import Access
+from kvraft.core.access_commands import AddLogin, EndLogin, LoginCommand, Password, token_digest
+from kvraft.core.commands import Outcome, Reason
+from kvraft.core.results import Refused
+from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.formats.tokens import bare_token, new_token
+from kvraft.replica.credentials import Credential, LoginKind
+from kvraft.replica.outcomes import Answer, Denied
+
+
+class Logins:
+    """Handles the passwords that one node receives."""
+
+    def __init__(self, limits: ServiceLimits, on_password: Callable[[str], None]) -> None:
+        """`on_password` gets the address of each client that has sent a password."""
+        self._limits, self._on_password = limits, on_password
+        self.passwords = Passwords()
+
+    async def hash(self, context: RequestContext, password: str) -> Password:
+        """Return the data to store for a new password; raise CallError if that is not possible."""
+        self._on_password(context.caller)
+        return await self.passwords.hash(password)
+
+    async def login(
+        self,
+        gateway: Gateway,
+        context: RequestContext,
+        name: str,
+        password: str,
+        *,
+        is_revocable: bool = False,
+    ) -> str:
+        """Return a token for a user's password, or for one of its tokens in place of the password.
+
+        Raises CallError. Its reason is UNAUTHENTICATED if the name or the password is wrong.
+        """
+        self._on_password(context.caller)
+        access = await gateway.view(context, lambda state: state.access, need=PUBLIC)
+        # An unknown name is not logged, because it may be a password in the wrong field.
+        record = partial(
+            gateway.gatekeeper.audit.record,
+            Event.LOGIN,
+            user=name if name in access.users else "",
+            address=context.caller,
+            method=context.method,
+        )
+        try:
+            token = bare_token(password)
+            given = gateway.admitted(Credential.of_token(token.encode()))
+            if gateway.gatekeeper.user(context._replace(credential=given)) != name or not name:
+                token = await self._derived(gateway, context, access, name, password)
+                token = await self._issued(gateway, context, token, is_revocable=is_revocable)
+        except BaseException as error:
+            record(outcome_of(error))
+            raise
+        record(OK)
+        return token
+
+    async def logout(self, gateway: Gateway, context: RequestContext) -> bool:
+        """End the caller's login if it is revocable, and return whether it was."""
+        if (digest := context.credential.revocable_login) is None:
+            return False
+        await self._apply(gateway, context, EndLogin(digest))
+        return True
+
+    async def _derived(
+        self, gateway: Gateway, context: RequestContext, access: Access, name: str, password: str
+    ) -> str:
+        """Check a password, and return the token that is derived from it."""
+        user = access.users.get(name)
+        known = user.password if user is not None and user.enabled else None
+        stored = None if known is None else Password(known.salt, known.digest)
+        wait_s = self._limits.deadline_max_ms / 1000
+        if context.timeout is not None:
+            wait_s = context.deadline(self._limits) - gateway.now()
+        token = await self.passwords.verify(context.caller, name, password, stored, wait_s)
+        # The user may have changed during the check.
+        if token is None or gateway.gatekeeper.user(_bearing(context, token)) != name:
+            text = "cannot log in, because the user name or the password is wrong"
+            raise CallError(Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED, text)
+        return token.decode()
+
+    async def _issued(
+        self, gateway: Gateway, context: RequestContext, derived: str, *, is_revocable: bool
+    ) -> str:
+        """Store a login that must be able to end, and return its token. Others get `derived`."""
+        node, ttl_s = gateway.gatekeeper.node, self._limits.login_ttl_s
+        if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
+            return derived
+        token = new_token(LoginKind.REVOCABLE if is_revocable else LoginKind.TIMED)
+        expires_unix_ms = node.unix_ms() + round(ttl_s * 1000) if ttl_s else 0
+        now = gateway.now()  # the password's check may have used up the default deadline
+        step = context._replace(received_at=now, timeout=context.remaining(now))
+        command = AddLogin(token_digest(token.encode()), expires_unix_ms)
+        await self._apply(gateway, _bearing(step, derived.encode()), command)
+        return token
+
+    async def _apply(
+        self, gateway: Gateway, context: RequestContext, command: LoginCommand
+    ) -> None:
+        """Submit a command, and once more after an unknown outcome, which a failover can cause."""
+        submit = partial(gateway.submit, context, command)
+        answer: Answer | Denied = await future_of(submit)
+        if isinstance(answer, Denied) and answer.outcome is Outcome.UNKNOWN:
+            again: Answer | Denied = await future_of(submit)
+            answer = again if isinstance(again, Answer) else answer
+        if isinstance(answer, Denied):
+            raise denied_error(answer)
+        if isinstance(answer.result, Refused):
+            raise refused_error(answer.result)
+
+
+def _bearing(context: RequestContext, token: bytes) -> RequestContext:
+    return context._replace(credential=Credential.of_token(token))

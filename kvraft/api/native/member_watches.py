@@ -1,0 +1,107 @@
+"""ClusterService.WatchMembers, and the other way in which a node keeps clients informed of the
+members: a removed node delays its exit for the clients that poll the member list.
+"""
+
+import asyncio
+from math import inf
+from typing import Final
+
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.needs import ANY_USER
+from kvraft.api.execution.calls import Send
+from kvraft.api.execution.gateway import Gateway
+from kvraft.core.commands import Outcome, Reason
+from kvraft.replica.interface import Node
+from kvraft.v1 import cluster_pb2
+
+POLL_S: Final = 0.05
+"""Interval at which the node looks for changes while a client watches the members. Polling is
+needed, because a member's client address arrives with a handshake, and not through the log.
+"""
+LINGER_S: Final = 4.0
+"""Time for which a removed node keeps answering clients that poll the member list. The Python
+client of release 0.3 polls at least every 3 s.
+"""
+
+
+class MemberWatches:
+    """Tells clients the members' client addresses, so that they can outlive this node."""
+
+    def __init__(self, node: Node, limits: ServiceLimits, gateway: Gateway) -> None:
+        self._node, self._limits, self._gateway = node, limits, gateway
+        self._access_revision = 0
+        self.count = 0
+        self._endpoints: dict[str, str] = {}
+        self._changed = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopped = False
+        self._polled_at = -inf
+
+    async def serve(
+        self,
+        request: cluster_pb2.WatchMembersRequest,
+        context: RequestContext,
+        send: Send[cluster_pb2.WatchMembersResponse],
+    ) -> None:
+        """Send the members' client addresses now and after each change, until the node stops."""
+        del request
+        limit = self._limits.member_watches
+        if self.count >= limit:
+            text = f"too many watches of the members are open (limit {limit})"
+            raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
+        self.count += 1
+        try:
+            if self._timer is None:
+                self._poll()
+            sent = None
+            while True:
+                # Take the asyncio event before sending, or a change could go unnoticed.
+                changed, is_last = self._changed, self._is_stopped
+                self._gateway.gatekeeper.check(context, ANY_USER)
+                if is_last or self._endpoints != sent:
+                    sent = self._endpoints
+                    response = cluster_pb2.WatchMembersResponse(endpoints=sent)
+                    self._gateway.fill_header(response.header, self._node.machine.revision)
+                    await send(response)
+                # End without an error, after which gRPC could discard the unread messages.
+                if is_last:
+                    return
+                await changed.wait()
+        finally:
+            self.count -= 1
+
+    def note_poll(self, request: cluster_pb2.MembersRequest) -> None:
+        """Record a request for the member list, if its client may depend on polling."""
+        if request.linearizable and not request.no_linger:
+            self._polled_at = self._node.now()
+
+    def linger_s(self) -> float:
+        """Return the seconds for which this node should keep answering after its removal."""
+        return LINGER_S if self._node.now() - self._polled_at < 2 * LINGER_S else 0.0
+
+    def stop(self) -> None:
+        """Send the last member list and close the watches, because the node is shutting down."""
+        self._is_stopped = True
+        self._refresh()
+        self._notify()
+
+    def _refresh(self) -> bool:
+        """Read the members' client addresses, and return whether they have changed."""
+        known, before = self._node.endpoints(), self._endpoints
+        peers = self._node.machine.configuration.peers
+        self._endpoints = {each.name: known.get(each.name, "") for each in peers}
+        return self._endpoints != before
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def _poll(self) -> None:
+        checked, self._access_revision = self._access_revision, self._node.machine.access.revision
+        if self._refresh() or checked != self._access_revision:
+            self._notify()
+        self._timer = None
+        if self.count and not self._is_stopped:
+            self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)

@@ -1,0 +1,185 @@
+"""WatchService: streams of changes to keys, and pages of past changes.
+
+Concatenating encoded protobuf messages yields the encoding of the merged message. Each event is
+therefore encoded once, and all watches reuse those bytes. The handler sends bytes, not messages.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from math import inf
+from typing import Final
+
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import invalid, require
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.requests import least, page_limit
+from kvraft.api.execution.calls import Calls, Send
+from kvraft.api.native.key_sets import KeySet
+from kvraft.api.native.keys import fill_entry, span_of
+from kvraft.core.history import Cause, Revision
+from kvraft.core.limits import RequestLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import KeyValue
+from kvraft.core.validation import name_refusal
+from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
+from kvraft.v1 import watch_pb2
+
+HISTORY_PAGE_MAX: Final = 200
+"""Maximum number of events in a page of the history. Encoding them takes about 2 ms."""
+CAUSES: Final = {
+    Cause.REQUEST: watch_pb2.CAUSE_REQUEST,
+    Cause.EXPIRED: watch_pb2.CAUSE_EXPIRED,
+    Cause.REVOKED: watch_pb2.CAUSE_REVOKED,
+    Cause.FENCED: watch_pb2.CAUSE_FENCED,
+}
+
+
+def watch_spec(request: watch_pb2.WatchRequest, limits: RequestLimits) -> WatchSpec:
+    """Return the keys and event types to watch; raise CallError if the request is malformed."""
+    if request.no_puts and request.no_deletes:
+        raise invalid("no_puts and no_deletes cannot both be set")
+    options = (request.previous, request.no_puts, request.no_deletes)
+    target = request.WhichOneof("target")
+    if target == "key":
+        require(name_refusal("key", request.key, limits.key_bytes))
+        return WatchSpec(Kind.KEY, request.key, None, *options)
+    start, end = span_of(request, limits)
+    if target == "prefix":
+        return WatchSpec(Kind.PREFIX, start, None, *options)
+    return WatchSpec(Kind.RANGE, start, end, *options)
+
+
+def watch_start(request: watch_pb2.WatchRequest) -> int | None:
+    """Return the first revision to send, or None if the watch starts now."""
+    if not request.HasField("start_revision"):
+        return None
+    return least("start_revision", request.start_revision, 1)
+
+
+def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
+    """Return the interval between the progress notifications of an idle watch."""
+    if not request.HasField("progress_ms"):
+        return limits.watch_progress_ms
+    lowest, most = limits.watch_progress_min_ms, limits.watch_progress_max_ms
+    if not lowest <= request.progress_ms <= most:
+        raise invalid(f"progress_ms: must be from {lowest} to {most}, got {request.progress_ms}")
+    return request.progress_ms
+
+
+def encoded(change: Change, *, previous: bool) -> bytes:
+    """Encode one event as a watch response. The result is cached, and shared by all watches."""
+    if (cached := change.encoded[previous]) is not None:
+        return cached
+    response = watch_pb2.WatchResponse()
+    _fill_event(response.events.add(), change, previous=previous)
+    data = change.encoded[previous] = response.SerializeToString()
+    return data
+
+
+def _fill_event(
+    event: watch_pb2.Event, change: Change, *, previous: bool, value_bytes: float = inf
+) -> None:
+    """Copy a change into a response, without the values that are larger than `value_bytes`."""
+    key, record, before, cause = change.event
+    event.cause, event.time_ms, event.user = CAUSES[cause], change.unix_ms, change.user
+    if record is None:
+        event.type = watch_pb2.EVENT_TYPE_DELETE
+        event.entry.key, event.entry.mod_revision = key, change.revision
+    else:
+        event.type = watch_pb2.EVENT_TYPE_PUT
+        fill_entry(event.entry, KeyValue(key, *record), with_value=len(record[0]) <= value_bytes)
+    if previous and before is not None:
+        fill_entry(event.previous, KeyValue(key, *before), with_value=len(before[0]) <= value_bytes)
+
+
+def _following(found: Iterable[Revision], position: watch_pb2.HistoryPosition) -> Iterator[Change]:
+    """Yield the changes that a search has found, without those up to the position's key."""
+    is_skipping = bool(position.key)
+    for revision, _, (event,), user, unix_ms in found:
+        if is_skipping and revision == position.revision:
+            is_skipping = event.key != position.key
+        else:
+            yield Change(revision, event, user, unix_ms)
+
+
+class HistoryTurns:
+    """Makes the watches that read past events take turns, one per event loop iteration."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+
+    async def take(self, watcher: Watcher) -> Message | None:
+        """Return the watch's next message, or None if no message is ready."""
+        if not watcher.is_behind:
+            return watcher.take()
+        async with self._lock:
+            message = watcher.take()
+            await asyncio.sleep(0)
+        return message
+
+
+class WatchService:
+    def __init__(self, calls: Calls) -> None:
+        self.calls, self._gateway = calls, calls.gateway
+        self._turns = HistoryTurns()
+
+    async def Watch(
+        self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
+    ) -> None:
+        """Send the events of the watched keys, until the client or the node closes the stream."""
+        spec, start = watch_spec(request, self.calls.requests), watch_start(request)
+        pause_ms, news = progress_ms(request, self.calls.limits), asyncio.Event()
+        watcher = await self._gateway.watch(
+            context, spec, start, progress_ms=pause_ms, notify=news.set
+        )
+        try:
+            while True:
+                message = await self._turns.take(watcher)
+                if message is not None:
+                    await send(self._response(message, previous=spec.previous))
+                elif watcher.ended is not None:
+                    raise self._gateway.watch_error(watcher.ended)
+                elif not watcher.is_behind:
+                    await news.wait()
+                    news.clear()
+        finally:
+            watcher.close()
+
+    async def History(
+        self, request: watch_pb2.HistoryRequest, context: RequestContext
+    ) -> watch_pb2.HistoryResponse:
+        """Return one page of past changes, newest first."""
+        wanted, has = KeySet(request.ranges, self.calls.requests), request.HasField
+        limit = page_limit(request.limit, HISTORY_PAGE_MAX)
+        after = least("after_revision", request.after_revision, 0)
+        start = least("position.revision", request.position.revision, 1) if has("position") else 0
+        most = least("max_value_bytes", request.max_value_bytes, 0)
+        value_bytes = most if has("max_value_bytes") else inf
+
+        def page(machine: StateMachine) -> watch_pb2.HistoryResponse:
+            response = watch_pb2.HistoryResponse(
+                oldest_revision=machine.compacted_revision + 1,
+                oldest_time_ms=machine.oldest_event_unix_ms,
+            )
+            self._gateway.fill_header(response.header, machine.revision)
+            found, rest = machine.search_history(wanted.edges, after, start or machine.revision)
+            events, size = response.events, 0
+            for change in _following(found, request.position):
+                if len(events) == limit or size >= self.calls.requests.page_bytes:
+                    last = events[-1].entry
+                    response.next.revision, response.next.key = last.mod_revision, last.key
+                    return response
+                _fill_event(events.add(), change, previous=True, value_bytes=value_bytes)
+                size += events[-1].ByteSize()
+            if rest is not None:
+                response.next.revision = rest
+            return response
+
+        return await self._gateway.view(context, page, need=wanted.need)
+
+    def _response(self, message: Message, *, previous: bool) -> bytes:
+        end = watch_pb2.WatchResponse(revision=message.revision)
+        if message.is_mark:
+            self._gateway.fill_header(end.header, self._gateway.revision)
+        events = [encoded(change, previous=previous) for change in message.changes]
+        return b"".join((*events, end.SerializeToString()))

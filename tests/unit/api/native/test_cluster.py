@@ -1,0 +1,339 @@
+"""ClusterService over the wire: status, members, transfer, hashes, backups."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import grpc
+import pytest
+from grpc_wire import Frontend, Wire, failing, failure_of
+from scripted_node import DISK_LOW, BytesBackup, ScriptedNode
+
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.execution.calls import future_of
+from kvraft.api.native.cluster import HostStatus
+from kvraft.api.services import Services
+from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
+from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.machine import StateMachine
+from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.replica.interface import StateHash
+from kvraft.replica.outcomes import Denied
+from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
+
+OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
+
+LIMITS = cluster_pb2.LimitsRequest()
+
+pytestmark = pytest.mark.asyncio
+
+
+async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
+    await wire.kv.Put(kv_pb2.PutRequest(key=b"k", value=b"v"))
+    wire.node.reachable = False
+    seen = await wire.cluster.Status(cluster_pb2.StatusRequest())
+    machine = wire.node.machine
+    assert seen == cluster_pb2.StatusResponse(
+        header=kv_pb2.ResponseHeader(cluster_id=0x1234, node="n1", revision=2, raft_term=7),
+        role=cluster_pb2.ROLE_LEADER,
+        leader="n1",
+        leader_endpoint="127.0.0.1:4379",
+        commit_index=machine.index,
+        applied_index=machine.index,
+        last_index=machine.index + 2,
+        durable_index=machine.index + 1,
+        snapshot_index=3,
+        keys=1,
+        state_bytes=machine.state_bytes,
+        version="9.9",
+        disk_id="0000000000abcdef",
+        peers=[
+            cluster_pb2.PeerStatus(name="n2", connected=True, match_index=5, contact_age_ms=40),
+            cluster_pb2.PeerStatus(
+                name="n3",
+                contact_age_ms=1500,
+                problems=[str(DISK_LOW)],
+                warnings=[
+                    cluster_pb2.NodeWarning(
+                        code="DISK_LOW",
+                        fact=DISK_LOW.fact,
+                        advice=DISK_LOW.advice,
+                        fields={"free_mib": "1", "needed_mib": "2"},
+                    )
+                ],
+            ),
+        ],
+        counters={"elections": 1, "fsyncs": 11, "commands": 12},
+        quorum_reachable=False,
+        state_limit_bytes=RequestLimits().state_bytes,
+        command_version=FIRST_VERSION,
+        access_mode="ACCESS_MODE_OFF",
+        upgrade_waits_for=["n3 runs kvraft 0.1.0"],
+    )
+    assert wire.node.barriers == []
+
+
+async def test_status_without_a_leader_leaves_it_unset(wire: Wire) -> None:
+    wire.node.leader = None
+    seen = await wire.cluster.Status(cluster_pb2.StatusRequest())
+    assert not seen.HasField("leader")
+    assert not seen.HasField("leader_endpoint")
+    assert seen.role == cluster_pb2.ROLE_FOLLOWER
+
+
+async def test_status_shows_what_the_node_needs_beside_its_state(
+    frontend: Frontend, node: ScriptedNode
+) -> None:
+    end = datetime(2031, 2, 3, tzinfo=UTC)
+    server = frontend(
+        Services(node, host_status=HostStatus(lambda: 5 << 30, lambda: {"peer": end})),
+        "127.0.0.1:0",
+    )
+    await server.start()
+    async with grpc.aio.insecure_channel(server.address) as channel:
+        stub = cluster_pb2_grpc.ClusterServiceStub(channel)
+        seen = await stub.Status(cluster_pb2.StatusRequest())
+    await server.stop(0)
+
+    assert (seen.disk_free_bytes, seen.certificate_end_s) == (5 << 30, end.timestamp())
+
+
+async def test_members_with_the_endpoints_that_are_known(wire: Wire) -> None:
+    answer = await wire.cluster.Members(cluster_pb2.MembersRequest())
+    assert [(member.name, member.disk_id, member.endpoint) for member in answer.members] == [
+        ("n1", "0000000000000001", "127.0.0.1:4379"),
+        ("n2", "0000000000000002", "127.0.0.1:4389"),
+        ("n3", "0000000000000003", ""),
+    ]
+    assert answer.members[0].command_version == FIRST_VERSION
+
+
+async def test_leadership_goes_where_it_is_sent(wire: Wire) -> None:
+    request = cluster_pb2.TransferLeadershipRequest(to="n3")
+    assert (await wire.cluster.TransferLeadership(request)).leader == "n3"
+    unset = cluster_pb2.TransferLeadershipRequest()
+    assert (await wire.cluster.TransferLeadership(unset)).leader == "n2"
+
+
+@pytest.mark.parametrize("to", ["n4", "", "\u00e4" * 200])
+async def test_leadership_goes_to_members_only(wire: Wire, to) -> None:
+    request = cluster_pb2.TransferLeadershipRequest(to=to)
+    failed = await failing(wire.cluster.TransferLeadership(request))
+    assert (failed.code, failed.info.reason) == (grpc.StatusCode.NOT_FOUND, "MEMBER_UNKNOWN")
+    assert "to: expected a member (n1, n2, n3), got" in failed.message
+    assert wire.node.leader == "n1"
+
+
+async def test_a_node_that_has_not_joined_refuses_no_member_name(wire: Wire) -> None:
+    """Another node is asked then."""
+    wire.node.machine = StateMachine()
+    request = cluster_pb2.TransferLeadershipRequest(to="n2")
+    failed = await failing(wire.cluster.TransferLeadership(request))
+    assert (failed.code, failed.info.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_QUORUM")
+    assert "has not joined the cluster yet" in failed.message
+
+
+async def test_a_transfer_that_fails_says_why(wire: Wire) -> None:
+    wire.node.transfer = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2")
+    failed = await failing(wire.cluster.TransferLeadership(cluster_pb2.TransferLeadershipRequest()))
+    assert (failed.code, failed.metadata["leader"]) == (grpc.StatusCode.UNAVAILABLE, "n2")
+
+
+async def test_hashes_and_who_is_missing(wire: Wire) -> None:
+    wire.node.hashes = [StateHash("n1", 9, 4, "ab"), StateHash("n3", 9, 4, "ab")]
+    answer = await wire.cluster.StateHash(cluster_pb2.StateHashRequest())
+    assert [(found.node, found.index, found.revision, found.digest) for found in answer.hashes] == [
+        ("n1", 9, 4, "ab"),
+        ("n3", 9, 4, "ab"),
+    ]
+    assert list(answer.missing) == ["n2"]
+    wire.node.hashes = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")
+    failed = await failing(wire.cluster.StateHash(cluster_pb2.StateHashRequest()))
+    assert failed.info.reason == "NO_QUORUM"
+
+
+async def test_a_backup_is_the_file_in_parts(wire: Wire) -> None:
+    data = bytes(range(256)) * 2_500  # two full parts and a rest
+    wire.node.backup = BytesBackup(data, 42, 17)
+    parts = [part async for part in wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())]
+    assert (parts[0].index, parts[0].revision, parts[0].total_bytes) == (42, 17, len(data))
+    assert [part.index for part in parts[1:]] == [0, 0]
+    assert b"".join(part.chunk for part in parts) == data
+    assert wire.node.backup.closed
+
+
+async def test_a_backup_holds_what_was_acknowledged_before_it(wire: Wire) -> None:
+    wire.node.backup = BytesBackup(b"x", 1, 1)
+    wire.node.hold = True
+    call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
+    first = asyncio.ensure_future(call.read())
+    async with asyncio.timeout(10):
+        await wire.node.until_held(1)  # a read barrier: this node may be behind
+    assert len(wire.node.barriers) == 1, "the snapshot has not begun"
+    wire.node.release()
+    assert (await first).chunk == b"x"
+
+
+async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
+    wire: Wire,
+) -> None:
+    wire.node.backup = BytesBackup(b"x", 1, 1)
+    wire.node.reachable, wire.node.hold = False, True
+    (part,) = [part async for part in wire.cluster.Snapshot(OWN_STATE)]
+    assert (part.chunk, part.cut_off_ms) == (b"x", 9_000)
+    assert wire.server.services.backups.last_sent_s == 0, "it is no backup of the cluster"
+
+    call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=10)
+    first = asyncio.ensure_future(call.read())
+    await wire.node.until_held(1)
+    first.cancel()
+
+
+async def test_a_node_answers_a_call_that_was_cancelled_meanwhile(wire: Wire) -> None:
+    """An exception there would end the node."""
+    wire.node.hold = True
+    asking = future_of(lambda done: wire.node.read_barrier(wire.node.now() + 10, done))
+    await wire.node.until_held(1)
+    asking.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await asking
+    wire.node.release()
+
+
+async def test_a_backup_without_a_deadline_has_ten_minutes(wire: Wire) -> None:
+    wire.node.backup = BytesBackup(b"x", 1, 1)
+    for timeout, allowed in ((None, 600.0), (90.0, 90.0)):
+        begun = wire.node.now()
+        call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=timeout)
+        assert [part.chunk async for part in call] == [b"x"]
+        assert wire.node.barriers.pop() - begun == pytest.approx(allowed, abs=1.0)
+
+
+async def backup_failure(wire: Wire):
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        async for _ in wire.cluster.Snapshot(OWN_STATE):
+            pass
+    return failure_of(caught.value)
+
+
+async def test_a_snapshot_that_cannot_be_taken(wire: Wire) -> None:
+    wire.node.script = [
+        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority confirmed the read"),
+        Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, "disk full"),
+    ]
+    failed = await backup_failure(wire)
+    assert (failed.code, failed.message) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "disk full")
+
+
+class BrokenBackup(BytesBackup):
+    def read(self, offset: int, size: int) -> bytes:
+        raise OSError(5, "Input/output error")
+
+
+@pytest.mark.parametrize("kind", ["broken", "short"])
+async def test_an_unreadable_backup_file_is_closed_and_reported(wire: Wire, kind) -> None:
+    wire.node.backup = backup = (BrokenBackup if kind == "broken" else BytesBackup)(b"123", 1, 1)
+    backup.total_bytes = 10
+    failed = await backup_failure(wire)
+    assert (failed.code, failed.info.reason) == (grpc.StatusCode.DATA_LOSS, "CORRUPT")
+    assert "cannot be read" in failed.message
+    assert backup.closed
+
+
+class SlowBackup(BytesBackup):
+    """Its reads wait until they are let go; closing during a read is what must never happen."""
+
+    def __init__(self) -> None:
+        super().__init__(b"x" * 10, 1, 1)
+        self.reading = threading.Event()
+        self.go_on = threading.Event()
+        self.was_closed = threading.Event()
+        self.closed_while_reading = False
+
+    def read(self, offset: int, size: int) -> bytes:
+        self.reading.set()
+        assert self.go_on.wait(20)
+        self.closed_while_reading = self.closed
+        return super().read(offset, size)
+
+    def close(self) -> None:
+        super().close()
+        self.was_closed.set()
+
+
+async def test_a_cancelled_backup_is_closed_after_its_reading_thread(wire: Wire) -> None:
+    wire.node.backup = backup = SlowBackup()
+    call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
+    await asyncio.to_thread(backup.reading.wait, 20)
+    call.cancel()
+    await wire.cluster.Status(cluster_pb2.StatusRequest())  # came behind the cancellation
+    backup.go_on.set()
+    assert await asyncio.to_thread(backup.was_closed.wait, 20)
+    assert not backup.closed_while_reading
+
+
+class TestBounds:
+    @pytest.fixture
+    def limits(self) -> ServiceLimits:
+        return ServiceLimits(backups=1, backup_stall_ms=2_000)
+
+    async def test_backups_at_one_time_are_bounded(self, wire: Wire) -> None:
+        wire.node.backup = backup = SlowBackup()
+        first = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
+        await asyncio.to_thread(backup.reading.wait, 20)
+        failed = await backup_failure(wire)
+        assert (failed.code, failed.info.reason) == (
+            grpc.StatusCode.RESOURCE_EXHAUSTED,
+            "OVERLOAD",
+        )
+        assert failed.metadata["limit"] == "1"
+        backup.go_on.set()
+        assert [part.chunk async for part in first] == [b"x" * 10]
+        assert [part async for part in wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())]
+
+    async def test_a_client_that_reads_nothing_does_not_block_other_backups(self, wire) -> None:
+        wire.node.backup = BytesBackup(bytes(16 << 20), 1, 1)
+        stalled = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
+        await stalled.read()
+        wire.node.backup = BytesBackup(b"x", 1, 1)
+        taken: list[bytes] = []
+        async with asyncio.timeout(20):
+            while not taken:
+                with suppress(grpc.aio.AioRpcError):
+                    taken = [part.chunk async for part in wire.cluster.Snapshot(OWN_STATE)]
+                await asyncio.sleep(0.05)
+        stalled.cancel()
+
+
+async def test_limits_are_shown_with_what_they_can_be(wire: Wire) -> None:
+    shown = {each.name: each for each in (await wire.cluster.Limits(LIMITS)).limits}
+    leases = shown["leases"]
+    assert leases.value == leases.usual == ApplyLimits().leases
+    assert leases.least < leases.value < leases.most
+    assert len(wire.node.barriers) == 1, "a linearizable read"
+
+
+async def test_limits_change_once_the_cluster_can_do_it(wire: Wire) -> None:
+    request = cluster_pb2.SetLimitsRequest(limits={"leases": 30_000})
+    for name, disk in (("n1", 1), ("n2", 2), ("n3", 3)):
+        wire.node.apply(MemberDisk(Member(name, disk, NEWEST_VERSION)))
+    wire.node.apply(Upgrade(NEWEST_VERSION))
+    answer = await wire.cluster.SetLimits(request)
+    assert {each.name: each.value for each in answer.limits}["leases"] == 30_000
+    for limits in ({"leases": 0}, {"leas": 1}, {}):
+        wrong = cluster_pb2.SetLimitsRequest(limits=limits)
+        failed = await failing(wire.cluster.SetLimits(wrong))
+        assert (failed.code, failed.info.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID")
+    assert {each.name: each.value for each in (await wire.cluster.Limits(LIMITS)).limits} == {
+        each.name: each.value for each in answer.limits
+    }
+
+
+async def test_an_upgrade_is_held_and_let_go(wire: Wire) -> None:
+    for hold in (True, False):
+        await wire.cluster.HoldUpgrade(cluster_pb2.HoldUpgradeRequest(hold=hold))
+        assert wire.node.holds is hold
+    wire.node.script = [Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2")]
+    failed = await failing(wire.cluster.HoldUpgrade(cluster_pb2.HoldUpgradeRequest()))
+    assert (failed.code, failed.metadata["leader"]) == (grpc.StatusCode.UNAVAILABLE, "n2")

@@ -1,0 +1,271 @@
+"""HTTP and gRPC requests lead to the same handlers and the same answers."""
+
+import asyncio
+import json
+import threading
+from base64 import encodebytes
+
+import grpc
+import grpc.aio
+import pytest
+import pytest_asyncio
+from google.protobuf import descriptor_pool, json_format, message_factory
+from http_node import serving
+
+from kvraft.api.common.errors import STATUS
+from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.frontends.http.server import HANDOVER_RETRIES
+from kvraft.frontends.metadata import DETAILS_KEY
+from kvraft.replica.outcomes import Denied
+from kvraft.v1 import error_pb2
+
+pytestmark = pytest.mark.asyncio
+
+
+@pytest_asyncio.fixture
+async def http():
+    async with serving() as running:
+        yield running
+
+
+async def by_grpc(http, name, request, response):
+    """The response as JSON, or the reason and outcome of the error."""
+    async with grpc.aio.insecure_channel(http.grpc.address) as channel:
+        call = channel.unary_unary(
+            name,
+            request_serializer=type(request).SerializeToString,
+            response_deserializer=response.FromString,
+        )
+        try:
+            return json_format.MessageToDict(await call(request))
+        except grpc.aio.AioRpcError as error:
+            details = dict(tuple(error.trailing_metadata()))[DETAILS_KEY]
+            info = error_pb2.ErrorInfo.FromString(
+                error_pb2.ErrorStatus.FromString(details).details[0].value
+            )
+            return info.reason, info.metadata["outcome"], error.details()
+
+
+UNARY = {
+    "KVService": ["Get", "List", "Put", "Delete", "CompareAndSet", "Update", "Txn"],
+    "LeaseService": ["Grant", "Revoke", "Describe", "List"],
+    "LockService": ["Confirm", "Release", "CheckFence", "Describe", "List"],
+    "SessionService": ["Open", "Close", "Resolve"],
+    "ClusterService": ["Status", "Members", "ListInvariants", "ListGuards", "Contention"],
+    "AccessService": [
+        "WhoAmI", "AddUser", "UpdateUser", "SetPassword", "RemoveUser", "ListUsers", "SetRole",
+        "Logout", "SetLeaseQuota",
+        "UpdateRole", "RemoveRole", "ListRoles", "CreateToken", "RevokeToken", "SetAccessMode",
+        "AccessStatus", "ListRefusals", "CheckAccess", "SetQuota", "ListQuotas",
+    ],
+}  # fmt: skip
+GIVEN = [
+    {},
+    {"key": "YQ=="},
+    {"key": "YQ==", "value": "MQ==", "mustUnderstand": ["colour"]},
+    {"prefix": "YQ=="},
+    {"leaseId": "12"},
+    {"ttlMs": "5000"},
+    {"ttlMs": "1"},
+]
+
+
+@pytest.mark.parametrize(
+    "name", [f"{service}/{each}" for service in UNARY for each in UNARY[service]]
+)
+async def test_http_and_grpc_give_the_same_answers(http, name):
+    full, compared = f"/kvraft.v1.{name}", 0
+    service, method = full[1:].split("/")
+    found = descriptor_pool.Default().FindServiceByName(service).methods_by_name[method]
+    response = message_factory.GetMessageClass(found.output_type)
+    for given in GIVEN:
+        request = http.grpc.services.methods[full].request()
+        try:
+            json_format.ParseDict(given, request)
+        except json_format.ParseError:
+            refused = await http.json(name, given)
+            assert (refused.status, refused.json["reason"]) == (400, "INVALID")
+            continue
+        there = await by_grpc(http, full, request, response)
+        here = await http.json(name, given)
+        compared += 1
+        if isinstance(there, tuple):
+            problem = here.json
+            assert (problem["reason"], problem["outcome"], problem["detail"]) == there
+            assert here.status == problem["status"] >= 400
+        else:
+            assert here.status == 200
+            assert here.json.keys() == there.keys()
+    assert compared
+
+
+async def test_every_unary_method_is_compared(http):
+    unary = {
+        name for name, method in http.grpc.services.methods.items() if not method.streams_responses
+    }
+    named = {f"/kvraft.v1.{service}/{each}" for service in UNARY for each in UNARY[service]}
+    others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
+              "GuardPrefix", "Limits", "Begin", "ConfirmMove",
+              "AddMembers", "RemoveMember",
+              "ReplaceMember", "Login", "History", "ListRuns", "ListDeadLetters"}  # fmt: skip
+    assert named <= unary
+    assert {name.rpartition("/")[2] for name in unary - named} <= others, unary - named
+
+
+async def test_an_error_has_all_details_that_grpc_gives(http):
+    http.node.script = [
+        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody is there", retry_after_ms=1_500),
+        Denied(Reason.NOT_LEADER, Outcome.UNKNOWN, "it was proposed", "n2"),
+    ]
+    told = await http.ask("PUT", "/v1/kv/a", "1")
+    assert (told.status, told.headers["retry-after"]) == (503, "2")
+    assert told.json == {
+        "title": "Service Unavailable", "status": 503, "detail": "nobody is there",
+        "reason": "NO_QUORUM", "outcome": "NOT_APPLIED", "retry_after_ms": 1500,
+    }  # fmt: skip
+    lost = await http.ask("PUT", "/v1/kv/a", "1")
+    assert (lost.status, lost.json["outcome"], lost.json["leader_endpoint"]) == (
+        504, "UNKNOWN", "127.0.0.1:4389",
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("reason", "header"), [(Reason.NO_QUORUM, "close"), (Reason.OVERLOAD, None)]
+)
+async def test_only_a_node_without_a_quorum_ends_the_connection(http, reason, header):
+    http.node.script = [Denied(reason, Outcome.NOT_APPLIED, "refused")]
+
+    assert (await http.ask("PUT", "/v1/kv/a", "1")).headers.get("connection") == header
+
+
+async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http):
+    http.node.script = [
+        Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, "n2 is shutting down"),
+        Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n2 is not the leader"),
+        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader", retry_after_ms=20),
+    ]
+
+    assert (await http.ask("PUT", "/v1/kv/a", "1")).status == 201
+
+
+@pytest.mark.parametrize("reason", STATUS)
+async def test_every_reason_has_a_status(http, reason):
+    http.node.script = (HANDOVER_RETRIES + 1) * [Denied(reason, Outcome.NOT_APPLIED, "so it is")]
+    told = await http.ask("PUT", "/v1/kv/a", "1")
+    assert (told.json["reason"], 400 <= told.status < 600) == (reason.value, True)
+    assert (told.status == 500) == (reason is Reason.CORRUPT)
+
+
+@pytest.mark.parametrize(
+    ("target", "headers", "body", "status"),
+    [
+        ("/kvraft.v1.KVService/Gte", {}, "{}", 404),
+        ("/kvraft.v1.KVService/Pipeline", {}, "{}", 400),
+        ("/kvraft.v1.KVService/Get", {}, '{"kee": ""}', 400),
+        ("/kvraft.v1.KVService/Get", {}, "[" * 100_000, 400),
+        ("/kvraft.v1.KVService/Get", {}, b"\xff", 400),
+        ("/kvraft.v1.KVService/Get", {"Content-Type": "text/plain"}, "{}", 415),
+        ("/kvraft.v1.KVService/Get", {"Content-Type": "Application/JSON;x=y"}, '{"key":"YQ"}', 200),
+        ("/kvraft.v1.KVService/Get?timeout=x", {}, "{}", 400),
+        ("/kvraft.v1.KVService/Get", {}, "[]", 400),
+        ("/kvraft.v1.KVService/Get", {}, "null", 400),
+        ("/kvraft.v1.KVService/Get", {}, '{"key": "YQ==", "key": "Yg=="}', 400),
+        ("/kvraft.v1.KVService/Get", {}, '{"key": "YQ=="}'.encode("utf-8-sig"), 200),
+        ("/kvraft.v1.KVService/Get", {}, '{"key": "YQ=="}'.encode("utf-16"), 200),
+        ("/kvraft.v1.KVService/Get", {}, '{"key": null, "revision": 5.5}', 400),
+    ],
+)  # fmt: skip
+async def test_a_mistake_is_refused(http, target, headers, body, status):
+    told = await http.ask("POST", target, body, **{"Content-Type": "application/json", **headers})
+    assert told.status == status, told
+    assert json.loads(told.body)
+
+
+@pytest.mark.parametrize(
+    ("method", "headers", "body", "named"),
+    [
+        ("Gte", {}, "{}", "did you mean /kvraft.v1.KVService/Get?"),
+        ("Put", {"If-Match": "2"}, '{"key": "YQ=="}', "`condition`"),
+        ("Put", {"If-None-Match": "*"}, '{"key": "YQ=="}', "`condition`"),
+        ("Put", {"Kvraft-Fence": "a=1"}, '{"key": "YQ=="}', "`fences`"),
+        ("Put", {"Content-Encoding": "gzip"}, '{"key": "YQ=="}', "Content-Encoding:"),
+        # of which 12 characters are base64
+        ("Put", {}, '{"key": "YQ==", "value": "hello, world 12"}', "aGVsbG8sIHdvcmxkIDEy instead"),
+        ("Txn", {}, '{"then": [{"put": {"key": "item:1234"}}]}', "key must be base64"),
+        ("Put", {}, '{"key": "%s!"}' % (" " * 500_000), "key must be base64"),
+    ],
+)
+async def test_an_unknown_field_is_refused_by_name(http, method, headers, body, named):
+    headers = {"Content-Type": "application/json", **headers}
+    told = await http.ask("POST", f"/kvraft.v1.KVService/{method}", body, **headers)
+    assert (told.status, named in told.json["detail"]) == (404 if method == "Gte" else 400, True), (
+        told
+    )
+    assert http.node.machine.revision == 1
+
+
+async def test_a_key_for_each_request_applies_changes_once(http):
+    """A proxy that may repeat requests adds one to all of them."""
+    for revision in (2, 2, 3):
+        body = {"key": "YQ==", "value": "MQ==" if revision == 2 else "Mg=="}
+        once = {"Idempotency_Key": f'"r{revision}"'}
+        told = await http.json("KVService/Put", body, **once)
+        assert told.json["entry"]["modRevision"] == str(revision)
+    own = {"idempotencyKey": "b3du"}
+    for _ in range(2):  # that of the body counts
+        told = await http.json(
+            "KVService/Put", {"key": "YQ==", "identity": own}, Idempotency_Key="other"
+        )
+        assert told.json["header"]["revision"] == "4"
+    assert (await http.json("KVService/Get", {"key": "YQ=="}, Idempotency_Key="r")).status == 200
+    resolve = {"identity": own}
+    told = await http.json("SessionService/Resolve", resolve, Idempotency_Key="unknown")
+    assert "put" in str(told.json).lower(), told
+
+
+async def test_base64_may_have_line_ends(http):
+    value = encodebytes(bytes(100)).decode()
+    await http.json("KVService/Put", {"key": "YQ==", "value": value})
+    assert (await http.ask("GET", "/v1/kv/a")).body == bytes(100)
+
+
+async def test_a_lease_is_renewed(http):
+    lease = (await http.json("LeaseService/Grant", {"ttlMs": "10000"})).json["leaseId"]
+    http.node.time_ms = 6_000
+    kept = await http.json("LeaseService/KeepAlive", {"leaseId": lease})
+    assert (kept.status, kept.json["leaseId"], kept.json["ttlMs"]) == (200, lease, "10000")
+    http.node.time_ms = 12_000
+    http.node.apply(Put(b"a", b""))
+    left = await http.json("LeaseService/Describe", {"leaseId": lease})
+    assert left.json["remainingMs"] == "4000"
+    gone = await http.json("LeaseService/KeepAlive", {"leaseId": "99"})
+    assert (gone.status, "ttlMs" in gone.json) == (200, False)
+
+
+async def test_the_wait_for_a_lock_has_an_end(http):
+    lease = (await http.json("LeaseService/Grant", {"ttlMs": "60000"})).json["leaseId"]
+    wanted = {"names": ["YQ=="], "leaseId": lease}
+    assert "granted" in (await http.json("LockService/Acquire", {"key": "MQ==", **wanted})).json
+    waiting = await http.json("LockService/Acquire?timeout=300ms", {"key": "Mg==", **wanted})
+    assert (waiting.status, waiting.json["outcome"]) == (504, "UNKNOWN")
+    assert len(http.node.locks) == 0
+
+
+async def test_a_method_is_not_a_page(http):
+    assert (await http.ask("GET", "/kvraft.v1.KVService/Get")).status == 405
+
+
+async def test_a_large_answer_does_not_hold_up_the_node(http, monkeypatch):
+    """It is converted beside the loop: here the conversion waits until the loop has turned."""
+    loop, turned, convert = asyncio.get_running_loop(), threading.Event(), json_format.MessageToJson
+
+    def wait_for_the_loop(message, **options):
+        loop.call_soon_threadsafe(turned.set)
+        assert turned.wait(5), "the loop stands still"
+        return convert(message, **options)
+
+    monkeypatch.setattr(json_format, "MessageToJson", wait_for_the_loop)
+    for number in range(2_000):
+        http.node.apply(Put(b"item/%d" % number, b"v" * 50))
+    answer = await http.json("KVService/List", {"prefix": ""})
+    assert len(answer.json["entries"]) == 2_000
