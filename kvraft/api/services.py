@@ -14,7 +14,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from kvraft.api.access.gatekeeper import Gatekeeper
+from kvraft.api.access.controller import AccessController
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, Wording, wording_of
@@ -44,7 +44,7 @@ from kvraft.api.native.watches import WatchService
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.replica.contention import Contention
-from kvraft.replica.credentials import Credential, Need
+from kvraft.replica.credentials import Credential, Requirement
 from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
 from kvraft.v1 import (
@@ -168,9 +168,9 @@ class Services:
         self._node = node
         self.limits = limits = limits or ServiceLimits()
         self.host_status = host_status or HostStatus()
-        self.gatekeeper = Gatekeeper(node, recovery, self.host_status.audit)
+        self.access_controller = AccessController(node, recovery, self.host_status.audit)
         self.logins = Logins(limits, self.host_status.on_password)
-        self.gateway, self.traffic = Gateway(node, limits, self.gatekeeper), Traffic(node)
+        self.gateway, self.traffic = Gateway(node, limits, self.access_controller), Traffic(node)
         self.health = Health(node, limits)
         self.strangers = strangers = Strangers(self.gateway, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now, lambda: strangers.buffers.used)
@@ -239,11 +239,11 @@ class Services:
 
         return Method(descriptor, stream, is_encoded=is_encoded)
 
-    def requiring(self, need: Need, handler: Handler) -> Handler:
+    def requiring(self, need: Requirement, handler: Handler) -> Handler:
         """Wrap a handler so that its caller needs a right, for the call and for all its reads."""
 
         async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
-            await self.gatekeeper.require(context, need)
+            await self.access_controller.require(context, need)
             return await handler(request, context._replace(need=need), *send)
 
         return handle

@@ -26,7 +26,7 @@ from kvraft.core.results import Refused
 from kvraft.core.rights import (
     INVALID_CREDENTIAL,
     NO_CREDENTIAL,
-    Denial,
+    AccessDenial,
     Edges,
     Rights,
     compile_grants,
@@ -161,7 +161,7 @@ class AuditRecord(NamedTuple):
     is_dry_run: bool = False
     """Whether the command ran despite the denial."""
     need: Grant | None = None
-    """The missing grant, as in `Denial`."""
+    """The missing grant, as in `AccessDenial`."""
 
 
 _OF_RECOVERY = Rights(
@@ -270,7 +270,9 @@ class Access:
             return None
         return rights
 
-    def denial(self, caller: Caller, need: Grant | None, now_unix_ms: int = 0) -> Denial | None:
+    def denial(
+        self, caller: Caller, need: Grant | None, now_unix_ms: int = 0
+    ) -> AccessDenial | None:
         """Check a read, a watch or an operator's call. Without `need`, any valid caller passes."""
         rights = self.rights(caller, now_unix_ms)
         if rights is None:

@@ -35,7 +35,7 @@ from kvraft.core.results import (
     Result,
     SessionResult,
 )
-from kvraft.core.rights import Denial, Rights
+from kvraft.core.rights import AccessDenial, Rights
 from kvraft.core.state import State
 from kvraft.core.versions import LIFE_CYCLES_SINCE
 
@@ -45,7 +45,7 @@ class AccessMachine(State):
 
     __slots__ = ()
 
-    def _enforce(self, denial: Denial, command: BareCommand | Request) -> bool:
+    def _enforce(self, denial: AccessDenial, command: BareCommand | Request) -> bool:
         """Report a denial unless the mode is OFF, and return whether the command is refused."""
         mode = self.access.mode
         if mode is not Mode.OFF:

@@ -93,7 +93,7 @@ from kvraft.core.results import Refused
 from kvraft.core.rights import (
     INVALID_CREDENTIAL,
     NO_CREDENTIAL,
-    Denial,
+    AccessDenial,
     Rights,
     compile_grants,
     lacks,
@@ -114,12 +114,14 @@ READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
 
 class _DeniedError(Exception):
-    def __init__(self, denial: Denial) -> None:
+    def __init__(self, denial: AccessDenial) -> None:
         self.denial = denial
 
 
 def _forbidden(why: str) -> _DeniedError:
-    return _DeniedError(Denial(Refused(Reason.PERMISSION_DENIED, f"permission denied: {why}")))
+    return _DeniedError(
+        AccessDenial(Refused(Reason.PERMISSION_DENIED, f"permission denied: {why}"))
+    )
 
 
 class Authorizer:
@@ -156,7 +158,7 @@ class Authorizer:
         self._checked_leases: tuple[int, ...] = ()
         self._keys_left = 0
 
-    def denial(self, command: Command) -> Denial | None:
+    def denial(self, command: Command) -> AccessDenial | None:
         """Return why the mode ON refuses a command, or None. The state does not change."""
         self.is_blind, self.claims, self._checked_leases, self.session_owner = False, (), (), 0
         if not isinstance(command, As):
@@ -242,7 +244,7 @@ class Authorizer:
             if sessions.get(session_id) is not None:
                 self.claims += ((sessions.owners, session_id, (self.session_owner, 0)),)
         elif owner[0] != self.session_owner:
-            raise _DeniedError(Denial(no_session(session_id)))
+            raise _DeniedError(AccessDenial(no_session(session_id)))
 
     def lease(self, lease_id: int, *, attaches: bool = False, renews: bool = False) -> None:
         leases, rights = self._leases, self.rights

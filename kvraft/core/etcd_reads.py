@@ -20,7 +20,7 @@ from sortedcontainers import SortedSet
 
 from kvraft.core.commands import Reason
 from kvraft.core.etcd_commands import EtcdOperation, EtcdRange, EtcdTxn, EtcdWrite, bounds
-from kvraft.core.history import History, Moment
+from kvraft.core.history import History, HistoryPoint
 from kvraft.core.keyspace import Keyspace, Record
 from kvraft.core.limits import RANGE_READ_EVENTS
 from kvraft.core.results import EtcdResult, Refused
@@ -52,7 +52,7 @@ class Step(NamedTuple):
     operation: EtcdOperation
     outcome: int
     """The operation's number in `EtcdResult.outcomes`."""
-    moment: Moment
+    moment: HistoryPoint
     """The state that the operation saw. For an `EtcdRange`, pass it to `RangeRead`."""
     revision: int
     """The store's revision just after the operation, which etcd reports in the inner header. For a
@@ -67,13 +67,13 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
     pending: list[EtcdOperation] = [command]
     for outcome in result.outcomes:
         operation = pending.pop()
-        moment = Moment(base, events)
+        moment = HistoryPoint(base, events)
         if isinstance(operation, EtcdTxn):
             pending += reversed(operation.success if outcome else operation.failure)
         elif not isinstance(operation, EtcdRange):
             events += outcome
         elif operation.revision > 0:
-            moment = Moment(operation.revision)
+            moment = HistoryPoint(operation.revision)
         yield Step(operation, outcome, moment, base + (events > 0))
 
 
@@ -89,7 +89,7 @@ class RangeRead:
 
     __slots__ = ("_before", "_end", "_gone", "_lost", "_seen", "_start", "count", "is_done")
 
-    def __init__(self, key: bytes, range_end: bytes, moment: Moment) -> None:
+    def __init__(self, key: bytes, range_end: bytes, moment: HistoryPoint) -> None:
         """`key` and `range_end` use etcd's notation. The state must have reached `moment`."""
         self.count: int | None = None
         """The number of keys in the whole range. It is known before any row is returned."""
@@ -135,7 +135,7 @@ class RangeRead:
         if gone:
             self._gone = self._gone or SortedSet()
             self._gone.update(gone)
-        self._seen = Moment(present if last is None else last)
+        self._seen = HistoryPoint(present if last is None else last)
 
     def _rows(self, live: Keyspace, limit: int) -> list[Row]:
         keys = list(islice(live.between(self._start, self._end), limit + 1))

@@ -242,7 +242,7 @@ class Revision(NamedTuple):
     """The leader's wall-clock time, which can jump either way; 0 below cluster version 5."""
 
 
-class Moment(NamedTuple):
+class HistoryPoint(NamedTuple):
     """The state at a revision, changed by the first `events` events of the next revision."""
 
     revision: int
@@ -419,7 +419,7 @@ class History:
             seen += len(changes)
         return found
 
-    def since(self, moment: Moment, count: int) -> tuple[Iterator[Replacement], int | None]:
+    def since(self, moment: HistoryPoint, count: int) -> tuple[Iterator[Replacement], int | None]:
         """Return the events after a retained moment: `count` events, and the rest of a revision.
 
         Also return the revision of the last of these events, or None if at most `count` are left.

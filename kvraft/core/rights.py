@@ -97,7 +97,7 @@ class Rights:
         ]
 
 
-class Denial(NamedTuple):
+class AccessDenial(NamedTuple):
     """Why access control refuses a request while the mode is ON."""
 
     refused: Refused
@@ -108,14 +108,14 @@ class Denial(NamedTuple):
     """
 
 
-NO_CREDENTIAL = Denial(
+NO_CREDENTIAL = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "the request has no valid credential, which access control requires; send a token or a"
         " client certificate",
     )
 )
-INVALID_CREDENTIAL = Denial(
+INVALID_CREDENTIAL = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "the credential is no longer valid, because it has expired or was revoked, or its user is"
@@ -124,14 +124,14 @@ INVALID_CREDENTIAL = Denial(
 )
 
 
-def lacks(rights: Rights, need: Grant) -> Denial:
+def lacks(rights: Rights, need: Grant) -> AccessDenial:
     """Return the denial for a grant that the user does not have in full."""
     need = rights.missing(need) or need
     message = (
         f"permission denied: user {rights.user!r} lacks the right {described(need)}; ask an"
         " administrator to grant it"
     )
-    return Denial(Refused(Reason.PERMISSION_DENIED, message), need)
+    return AccessDenial(Refused(Reason.PERMISSION_DENIED, message), need)
 
 
 def described(grant: Grant) -> str:

@@ -25,7 +25,7 @@ from kvraft.core.deduplication import Deduplication
 from kvraft.core.etcd_reads import RangeRead, Row, Step, refuse_revision
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
-from kvraft.core.history import History, Moment, PastPage, Revision
+from kvraft.core.history import History, HistoryPoint, PastPage, Revision
 from kvraft.core.history_search import Search, oldest_unix_ms, search
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.leases import Leases
@@ -53,7 +53,7 @@ from kvraft.core.results import (
     Page,
     Refused,
 )
-from kvraft.core.rights import Denial, Rights
+from kvraft.core.rights import AccessDenial, Rights
 from kvraft.core.versions import ACCESS_SINCE, FIRST_VERSION
 
 EMPTY_REVISION = 1
@@ -180,7 +180,7 @@ class State:
 
     # -- access control and quotas
 
-    def denial(self, command: Command) -> Denial | None:
+    def denial(self, command: Command) -> AccessDenial | None:
         """Return why the mode ON would refuse a command now, or None. The expiry is not checked.
 
         Use this for `Configure`, and for read-only transactions that do not go through the log.
@@ -374,7 +374,7 @@ class State:
         """Return the keys of about `count` events after a retained revision, and the revision up to
         which they are complete.
         """
-        events, last = self._history.since(Moment(revision), count)
+        events, last = self._history.since(HistoryPoint(revision), count)
         return map(itemgetter(0), events), self.revision if last is None else last
 
     # -- reading for etcd's API

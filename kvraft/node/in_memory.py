@@ -55,7 +55,7 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
@@ -271,11 +271,11 @@ class MemoryNode(Replica):
         """Submit a command. Membership changes are rejected, since there is only one node."""
         if isinstance(unwrapped(command), Configure):
             text = "a store in memory has one node, and its members cannot be changed"
-            done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
+            done(RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text))
         elif self._loses_answer and isinstance(unwrapped(command), CHANGES):
             self._loses_answer = False
             text = "the write's response was dropped because the test called lose_answer()"
-            lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+            lost = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
             super().submit(command, deadline, lambda _: done(lost))
         else:
             super().submit(command, deadline, done)
@@ -295,7 +295,7 @@ class MemoryNode(Replica):
             self._do(Release(fence=Fence(name, each.token)))
 
     def _do(self, command: BareCommand) -> None:
-        done: list[Answer | Denied] = []
+        done: list[Answer | RequestFailure] = []
         is_closed = self.machine.access.mode is not Mode.OFF
         super().submit(As(RECOVERY, command) if is_closed else command, inf, done.append)
         while not done:

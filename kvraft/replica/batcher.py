@@ -23,11 +23,11 @@ from kvraft.core.commands import (
 from kvraft.core.layouts import value
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Result
-from kvraft.core.rights import Denial
+from kvraft.core.rights import AccessDenial
 from kvraft.replica.catch_up import Throttle, is_slowed
 from kvraft.replica.commit_delay import CommitDelay
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.traits import EntryCosts, may_pass
 
 OVERHEAD_BYTES = 64
@@ -122,7 +122,7 @@ RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
 """An OVERLOAD error suggests the expected queue wait as the retry delay, within these bounds."""
 
 
-class _Waiting(Caller[Answer | Denied]):
+class _Waiting(Caller[Answer | RequestFailure]):
     __slots__ = ("command", "encoded", "size")
 
     def __init__(self, command: Command, encoded: bytes, deadline: float, done: Done) -> None:
@@ -184,7 +184,7 @@ class Batcher:
         """High-priority commands, such as keepalives, which are proposed before all others."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
-        self.overloaded: Denied | None = None
+        self.overloaded: RequestFailure | None = None
         """The error for the last command rejected as OVERLOAD; cleared at each proposal or tick."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self.queue_bytes = 0
@@ -320,7 +320,7 @@ class Batcher:
     def clear_overload(self) -> None:
         self.overloaded = None
 
-    def refuse_queued(self, denied: Denied) -> None:
+    def refuse_queued(self, denied: RequestFailure) -> None:
         """Fail all unproposed commands with `denied`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
@@ -329,14 +329,14 @@ class Batcher:
         for waiting in refused:
             self._finish(waiting, denied)
 
-    def _refusal(self, ahead: int) -> Denied:
+    def _refusal(self, ahead: int) -> RequestFailure:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
         text = (
             f"the write queue is too long: {ahead} commands are waiting, the queue holds "
             f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
         )
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
-        denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
+        denied = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         if ahead >= self._congestion.room:
             self.overloaded = denied
         return denied
@@ -399,34 +399,38 @@ class Batcher:
         applied = outcome.result
         assert isinstance(applied, AppliedBatch), "apply answers with a batch"
         index, forget = outcome.index, self.deadlines.discard
-        denials: list[Denial | None] = [None] * len(batch)
+        denials: list[AccessDenial | None] = [None] * len(batch)
         for record in applied.audit:
             if record.is_denial and record.refused is not None:
-                denials[record.position] = Denial(record.refused, record.need)
+                denials[record.position] = AccessDenial(record.refused, record.need)
         answers = zip(batch, applied.results, applied.revisions, denials, strict=True)
         for waiting, result, revision, denial in answers:
             forget(waiting)
             waiting.finish(Answer(result, revision, index, denial))
 
-    def _finish(self, waiting: _Waiting, outcome: Answer | Denied) -> None:
+    def _finish(self, waiting: _Waiting, outcome: Answer | RequestFailure) -> None:
         self.deadlines.discard(waiting)
         waiting.finish(outcome)
 
 
-def proposal_failed(failure: Failure) -> Denied:
+def proposal_failed(failure: Failure) -> RequestFailure:
     if failure is Failure.LEADERSHIP_LOST:
         text = "leadership was lost after the command was proposed"
-        return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        return RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
     if failure is Failure.NOT_LEADER:
-        return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node is no longer the leader")
-    return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is reachable")
+        return RequestFailure(
+            Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node is no longer the leader"
+        )
+    return RequestFailure(
+        Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is reachable"
+    )
 
 
-def late_unproposed() -> Denied:
+def late_unproposed() -> RequestFailure:
     text = "the deadline passed before the command was proposed"
-    return Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text)
+    return RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, text)
 
 
-def late_proposed() -> Denied:
+def late_proposed() -> RequestFailure:
     text = "the deadline passed after the command was proposed"
-    return Denied(Reason.DEADLINE, Outcome.UNKNOWN, text)
+    return RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text)

@@ -8,7 +8,7 @@ from kvraft.core.commands import Command, LeaseGrant, Reason, unwrapped
 from kvraft.core.etcd_commands import EtcdLeaseGrant
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done, denied_by
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure, denied_by
 from kvraft.replica.traits import takes_space
 
 # -- Log retention for lagging followers
@@ -63,7 +63,7 @@ def is_slowed(command: Command) -> bool:
     return takes_space(command) and not isinstance(unwrapped(command), (LeaseGrant, EtcdLeaseGrant))
 
 
-class _Delayed(Caller[Answer | Denied]):
+class _Delayed(Caller[Answer | RequestFailure]):
     __slots__ = ("answer",)
 
     def __init__(self, due: float, done: Done, answer: Answer) -> None:
@@ -147,8 +147,8 @@ class Throttle:
         self._paid_at = paid_at + cost_s
         due = min(paid_at, (now + deadline) / 2)  # delay by at most half the remaining timeout
 
-        def answer(outcome: Answer | Denied) -> None:
-            if isinstance(outcome, Denied) or self._rate is None or self._now() >= due:
+        def answer(outcome: Answer | RequestFailure) -> None:
+            if isinstance(outcome, RequestFailure) or self._rate is None or self._now() >= due:
                 done(outcome)
             else:
                 self.slowed += 1

@@ -5,10 +5,10 @@ from collections.abc import Callable
 from kvraft.consensus.interface import Consensus
 from kvraft.core.commands import NameCluster, version_of
 from kvraft.core.machine import StateMachine
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.upgrades import present
 
-Submit = Callable[[NameCluster, Callable[[Answer | Denied], None]], None]
+Submit = Callable[[NameCluster, Callable[[Answer | RequestFailure], None]], None]
 
 
 class ClusterNameProposer:
@@ -30,5 +30,5 @@ class ClusterNameProposer:
             self._submitted = True
             self._submit(command, self._answered)
 
-    def _answered(self, _outcome: Answer | Denied) -> None:
+    def _answered(self, _outcome: Answer | RequestFailure) -> None:
         self._submitted = False

@@ -11,17 +11,17 @@ from kvraft.core.field_checks import shown
 from kvraft.core.logins import Logins
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
-from kvraft.core.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, Denial, Rights, lacks
+from kvraft.core.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, AccessDenial, Rights, lacks
 
-Check = Callable[[StateMachine, Rights], Denial | None]
+Check = Callable[[StateMachine, Rights], AccessDenial | None]
 """Returns why a valid caller may not see a state, or None if it may."""
-Need = Grant | Check
+Requirement = Grant | Check
 """What a read, a watch or an operator's call needs, in addition to a valid credential."""
 UnixClock = Callable[[], int]
 """Returns the wall-clock time in milliseconds, or 0 if the node has no wall clock."""
 T = TypeVar("T")
 
-UNKNOWN_TOKEN: Final = Denial(
+UNKNOWN_TOKEN: Final = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "the token is not valid: it is mistyped, was revoked, or belongs to another cluster; check"
@@ -30,7 +30,7 @@ UNKNOWN_TOKEN: Final = Denial(
 )
 
 
-ENDED_LOGIN: Final = Denial(
+ENDED_LOGIN: Final = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "the login is not valid: its lifetime is over, it was logged out, or its user or password"
@@ -170,7 +170,9 @@ class Credential(NamedTuple):
         rights = self.rights(access, no_clock)
         return 0 if rights is None else rights.expires_unix_ms
 
-    def denial(self, machine: StateMachine, need: Need, unix_ms: UnixClock) -> Denial | None:
+    def denial(
+        self, machine: StateMachine, need: Requirement, unix_ms: UnixClock
+    ) -> AccessDenial | None:
         """Return why the mode ON refuses a request with this credential, or None."""
         rights = self.rights(machine.access, unix_ms)
         if rights is None:
@@ -179,7 +181,7 @@ class Credential(NamedTuple):
             return None if rights.allows(*need) else lacks(rights, need)
         return need(machine, rights)
 
-    def rejection(self, access: Access) -> Denial:
+    def rejection(self, access: Access) -> AccessDenial:
         """Return the denial for this credential, given that it is not valid."""
         if self.login is not None or (self.is_derived and self.caller(access) is None):
             return ENDED_LOGIN
@@ -193,7 +195,7 @@ class Credential(NamedTuple):
             f"the client certificate identifies no user (its names: {names}); ask an administrator"
             " to add one of its names to a user, or send a token"
         )
-        return Denial(Refused(Reason.UNAUTHENTICATED, text))
+        return AccessDenial(Refused(Reason.UNAUTHENTICATED, text))
 
 
 ABSENT: Final = Credential()
@@ -209,7 +211,7 @@ class Permit(NamedTuple):
     """The client of a watch or a waiting lock request."""
 
     credential: Credential = ABSENT
-    report: Callable[[Denial], None] | None = None
+    report: Callable[[AccessDenial], None] | None = None
     """Called when the stream is refused, or would be refused but for a dry run."""
 
 
@@ -222,7 +224,7 @@ class Permits(Generic[T]):
     def __init__(self, unix_ms: UnixClock, end: Callable[[T, Refused], None]) -> None:
         """`end` must close a stream that has lost its right."""
         self._unix_ms, self._end = unix_ms, end
-        self._streams: dict[T, tuple[Permit, Need]] = {}
+        self._streams: dict[T, tuple[Permit, Requirement]] = {}
         self._reported: set[T] = set()
         """The streams that the present dry run has reported."""
         self._checked = -1
@@ -234,7 +236,7 @@ class Permits(Generic[T]):
         self.expires_unix_ms = 0
         """The earliest expiry of a stream's token, or 0."""
 
-    def add(self, stream: T, permit: Permit, need: Need, machine: StateMachine) -> None:
+    def add(self, stream: T, permit: Permit, need: Requirement, machine: StateMachine) -> None:
         """Track a stream that has passed its first check, which a dry run has reported already."""
         self._streams[stream] = (permit, need)
         if digest := permit.credential.revocable_login:
@@ -300,7 +302,7 @@ def all_of(grants: Iterable[Grant]) -> Check:
     """Return the need of a request that needs several grants."""
     needed = tuple(grants)
 
-    def check(_machine: StateMachine, rights: Rights) -> Denial | None:
+    def check(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
         return next((lacks(rights, each) for each in needed if not rights.allows(*each)), None)
 
     return check

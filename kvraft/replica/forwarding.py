@@ -13,13 +13,13 @@ from kvraft.core.access_commands import GRANTS
 from kvraft.core.commands import Command, Configure, Outcome, Reason, decode_command, encode_command
 from kvraft.core.layouts import CodecError, Reader, value
 from kvraft.core.results import Refused, decode_result, encode_result
-from kvraft.core.rights import Denial
+from kvraft.core.rights import AccessDenial
 from kvraft.core.versions import records_replacements
 from kvraft.problems import Problem
 from kvraft.replica.activity import Activity
 from kvraft.replica.batcher import late_proposed
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.traits import may_pass
 
 # -- Messages between replicas
@@ -70,7 +70,7 @@ class ForwardReply:
     """The leader's response to a forwarded command."""
 
     request_id: int
-    outcome: Answer | Denied
+    outcome: Answer | RequestFailure
 
 
 @value
@@ -161,8 +161,8 @@ def _encode_report(report: Report, *, with_codes: bool) -> bytes:
     return _EXTENSION_HEAD.pack(_Kind.EXTENDED_REPORT, VERSION, *fields) + waits + plain
 
 
-def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
-    if isinstance(outcome, Denied):
+def _encode_reply(request_id: int, outcome: Answer | RequestFailure) -> bytes:
+    if isinstance(outcome, RequestFailure):
         return _encode_denied(request_id, outcome)
     head = _ANSWER_HEAD.pack(_Kind.ANSWER, VERSION, request_id, outcome.revision, outcome.index)
     if outcome.denial is None:
@@ -173,7 +173,7 @@ def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
     return b"".join((front, why, needs, head, encode_result(outcome.result)))
 
 
-def _encode_denied(request_id: int, denied: Denied) -> bytes:
+def _encode_denied(request_id: int, denied: RequestFailure) -> bytes:
     reason = f"{denied.reason}/{denied.outcome}".encode()
     text = str(denied).encode()[:4096]  # the text includes the error's advice to the client
     leader = (denied.leader or "").encode()
@@ -263,7 +263,7 @@ def _decode_denial(data: bytes) -> ForwardReply:
         raise CodecError("malformed response from the leader: its denial is not an error")
     assert isinstance(reply, ForwardReply), "this kind of message is a reply"
     assert isinstance(reply.outcome, Answer), "this kind of reply is an answer"
-    denial = Denial(refused, needs[0] if needs else None)
+    denial = AccessDenial(refused, needs[0] if needs else None)
     return ForwardReply(reply.request_id, replace(reply.outcome, denial=denial))
 
 
@@ -276,7 +276,7 @@ def _decode_denied(data: bytes) -> ForwardReply:
     at += reason_size
     text = data[at : at + text_size].decode(errors="replace")
     leader = data[at + text_size :].decode()
-    denied = Denied(
+    denied = RequestFailure(
         Reason(reason), Outcome(outcome), text, leader or None, None if retry < 0 else retry
     )
     return ForwardReply(request_id, denied)
@@ -336,7 +336,7 @@ LEFT_MAX_MS = (1 << 32) - 1
 """Longest timeout that can be encoded in a forwarded command (49 days)."""
 
 
-class _Sent(Caller[Answer | Denied]):
+class _Sent(Caller[Answer | RequestFailure]):
     """A forwarded command. Only a response from the peer that received it is accepted."""
 
     __slots__ = ("peer", "request_id")
@@ -381,7 +381,11 @@ class Forwarder:
         beyond = len(self._sent) - self._limits.forwarded
         if beyond >= 0 and (beyond >= self._limits.queue_spare_commands or not may_pass(command)):
             text = f"too many forwarded requests are waiting for the leader ({len(self._sent)})"
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100))
+            done(
+                RequestFailure(
+                    Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100
+                )
+            )
             return
         if isinstance(command, Configure) and not self._reads_force(leader):
             command = replace(command, is_forced=False)
@@ -391,7 +395,7 @@ class Forwarder:
         # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
             text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
-            done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
+            done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
             return
         self.forwarded += 1
         sent = self._sent[self._next_id] = _Sent(self._next_id, leader, deadline, done)
@@ -429,7 +433,7 @@ class Forwarder:
                 self._give_up(peer, text)
 
     def _give_up(self, peer: str, text: str) -> None:
-        denied = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        denied = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
         lost = [sent for sent in self._sent.values() if sent.peer == peer]
         self._finish(lost, denied)
 
@@ -446,7 +450,7 @@ class Forwarder:
             self._broken -= {peer.name for peer in peers if peer.connected}
         return leader in self._broken
 
-    def _finish(self, requests: Iterable[_Sent], outcome: Answer | Denied) -> None:
+    def _finish(self, requests: Iterable[_Sent], outcome: Answer | RequestFailure) -> None:
         for sent in requests:
             self.deadlines.discard(sent)
             self._sent.pop(sent.request_id, None)

@@ -10,7 +10,7 @@ from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Configure, Outcome, Reason
 from kvraft.core.members import voters
 from kvraft.problems import Code, Problem
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.reports import PeerReport
 
 
@@ -24,7 +24,7 @@ def growth_warnings(status: ConsensusStatus) -> list[Problem]:
 
 def unsafe_growth(
     present: Configure, wanted: Configure, status: ConsensusStatus, heard: Mapping[str, PeerReport]
-) -> Denied | None:
+) -> RequestFailure | None:
     """Return the refusal of a change that adds too many members for a node without `rejoin`."""
     sizes = {
         name: int(problem.fields["initial_members"])
@@ -45,7 +45,7 @@ def unsafe_growth(
         "set rejoin = true (or pass --rejoin) on every member, and restart the members one at a "
         "time without --restore; a single node also needs --peer-listen"
     )
-    return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
+    return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
 
 
 def _outgrows(present: Configure, wanted: Configure, size: int) -> bool:

@@ -11,7 +11,7 @@ from kvraft.problems import Problem
 from kvraft.replica.contention import Contention
 from kvraft.replica.expiries import Expiries
 from kvraft.replica.locks import LockHub
-from kvraft.replica.outcomes import BarrierDone, Denied, Done
+from kvraft.replica.outcomes import BarrierDone, Done, RequestFailure
 from kvraft.replica.reports import PeerReport
 from kvraft.replica.retries import Retries
 from kvraft.replica.serving import Serving
@@ -101,7 +101,7 @@ class Node(Protocol):
     """The log index at which this node last saw the access mode change, or 0."""
 
     @property
-    def overloaded(self) -> Denied | None:
+    def overloaded(self) -> RequestFailure | None:
         """The error with which an overloaded node rejects new commands; None if not overloaded."""
         ...
 
@@ -129,7 +129,7 @@ class Node(Protocol):
         """Return whether nothing keeps the cluster from upgrading to its next version."""
         ...
 
-    def access_obstacles(self) -> list[Denied]:
+    def access_obstacles(self) -> list[RequestFailure]:
         """Return why the members' peer ports prevent switching access control on.
 
         The leader enforces this itself when it receives `SetAccess`.
@@ -169,7 +169,9 @@ class Node(Protocol):
 
     def status(self) -> NodeStatus: ...
 
-    def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
+    def state_hash(
+        self, deadline: float, done: Callable[[list[StateHash] | RequestFailure], None]
+    ) -> None:
         """Make all nodes hash their state at the same log index, and collect the hashes."""
         ...
 
@@ -188,7 +190,7 @@ class Node(Protocol):
         """Bootstrap the cluster without the given members; return an error message or None."""
         ...
 
-    def take_snapshot(self, deadline: float, done: Callable[[int | Denied], None]) -> None:
+    def take_snapshot(self, deadline: float, done: Callable[[int | RequestFailure], None]) -> None:
         """Take a snapshot, and call `done` with its log index once it is durable."""
         ...
 

@@ -18,7 +18,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.forwarding import HasRoom, encode
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 
 # -- Cluster time
 #
@@ -167,21 +167,21 @@ class MemberProposer:
     def configure(self, wanted: Configure | Upgrade, done: Done) -> None:
         """Propose new members or a new version. Join requests are ignored until it completes."""
 
-        def answered(outcome: Answer | Denied) -> None:
+        def answered(outcome: Answer | RequestFailure) -> None:
             self.is_configuring = False
             done(outcome)
 
         self.is_configuring = True
         self._submit(wanted, answered)
 
-    def _joined(self, outcome: Answer | Denied) -> None:
+    def _joined(self, outcome: Answer | RequestFailure) -> None:
         """Handle the result of a disk ID proposal. No retry is needed: the member asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
             self._event(f"a member's new disk ID was rejected: {outcome.result.message}")
 
-    def _bootstrapped(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):  # the bootstrap failed, so allow a retry
+    def _bootstrapped(self, outcome: Answer | RequestFailure) -> None:
+        if isinstance(outcome, RequestFailure):  # the bootstrap failed, so allow a retry
             self._bootstrapping = False
 
 
@@ -209,14 +209,14 @@ class LeadershipTransfer:
         self._have_space: set[str] = set()
         """Peers that have reported enough free disk space to lead, within the last second."""
         self._had_space: set[str] = set()
-        self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
+        self.deadlines: Deadlines[Caller[RequestFailure | None]] = Deadlines()
 
     def start(self, to: str | None, deadline: float, done: BarrierDone) -> None:
         """Transfer leadership to `to`, or to the most up-to-date peer if `to` is None.
 
         If the deadline passes, the outcome is UNKNOWN, because the target may still take over.
         """
-        caller: Caller[Denied | None] = Caller(deadline, done)
+        caller: Caller[RequestFailure | None] = Caller(deadline, done)
         self.deadlines.add(caller)
 
         def finished(why_not: NotHandedOver | None) -> None:
@@ -275,16 +275,16 @@ class LeadershipTransfer:
         """Report the outcome UNKNOWN to callers that timed out. The transfer continues."""
         for caller in self.deadlines.take_due(now):
             text = "the deadline passed before another node became the leader"
-            caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
+            caller.finish(RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
-    def refused(self, found: NotHandedOver) -> Denied:
+    def refused(self, found: NotHandedOver) -> RequestFailure:
         """Convert a failed leadership transfer, or a request to a non-leader, into an error."""
         if found.may_yet:
-            return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, found.why)
+            return RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, found.why)
         if found.silent:
-            return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, found.why)
+            return RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, found.why)
         leader = self._leader()
         if leader is None:
             text = f"{found.why}, and no leader is known"
-            return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
-        return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, found.why, leader)
+            return RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
+        return RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, found.why, leader)

@@ -20,7 +20,7 @@ from kvraft.replica.credentials import (
     no_clock,
 )
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, Deadlines, Done, RequestFailure
 from kvraft.replica.watches import Alarm
 
 # -- One stream
@@ -41,7 +41,7 @@ class Waiter:
     _news: AcquireResult | None = None
     standing: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
-    ended: Answer | Denied | None = None
+    ended: Answer | RequestFailure | None = None
     """The error that closed the stream, such as a rejected lock request; None if there is none."""
     is_answered: bool = False
     index: int = 0
@@ -101,7 +101,7 @@ class Waiter:
         if not self.is_closed:
             self._on_news()
 
-    def end(self, why: Answer | Denied) -> None:
+    def end(self, why: Answer | RequestFailure) -> None:
         if self.ended is None:
             self.ended, self._news = why, None
             self.wake()
@@ -152,7 +152,7 @@ class _Probes:
     def step(self, now: float) -> None:
         pause_s = self._limits.lock_probe_ms / 1000
 
-        def done(outcome: Answer | Denied) -> None:
+        def done(outcome: Answer | RequestFailure) -> None:
             if isinstance(outcome, Answer):
                 self._awaited_index = outcome.index
             else:
@@ -239,7 +239,7 @@ class PendingReleases:
             self._drop(key)
 
     def _release(self, key: bytes, pending: _PendingRelease) -> None:
-        def done(outcome: Answer | Denied) -> None:
+        def done(outcome: Answer | RequestFailure) -> None:
             if self.by_key.get(key) is not pending:
                 return
             if isinstance(outcome, Answer):
@@ -314,7 +314,7 @@ class LockHub:
         on_news: Callable[[], None],
         permit: Permit = ANONYMOUS_PERMIT,
         submit: Submit | None = None,
-    ) -> Waiter | Denied:
+    ) -> Waiter | RequestFailure:
         """Submit a lock request and track its state. `deadline` applies to the first response.
 
         `submit` replaces the plain submission in the name of the permit's user. The stream ends if
@@ -361,7 +361,7 @@ class LockHub:
         self._pending.clear()
         text = "this node lost track of the lock request while installing a snapshot"
         advice = "repeat the lock request with the same request key"
-        self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
+        self._end_all(RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
 
     def tick(self, now: float, *, is_led: bool) -> None:
         """Send due keepalives, releases and updates. `is_led` means that a leader is known."""
@@ -377,7 +377,9 @@ class LockHub:
         if not is_led and (now - self._led_at) * 1000 >= leaderless_ms:
             text = f"this node has been without a leader for {leaderless_ms} ms"
             retry_ms = self._limits.retry_ms
-            self._end_all(Denied(Reason.NO_QUORUM, Outcome.UNKNOWN, text, retry_after_ms=retry_ms))
+            self._end_all(
+                RequestFailure(Reason.NO_QUORUM, Outcome.UNKNOWN, text, retry_after_ms=retry_ms)
+            )
             return
         if self._permits.expires_unix_ms:
             self._permits.review(self._machine())
@@ -389,12 +391,12 @@ class LockHub:
 
     def revoke_all(self, refused: Refused) -> None:
         """Close all lock streams, because no client may use this node any more."""
-        self._end_all(Denied(refused.reason, Outcome.UNKNOWN, refused.message))
+        self._end_all(RequestFailure(refused.reason, Outcome.UNKNOWN, refused.message))
 
     def stop(self, message: str, leader: str | None) -> None:
         """Close all lock streams at shutdown. Clients can resume their requests elsewhere."""
         self._stopped = message
-        self._end_all(Denied(Reason.SHUTTING_DOWN, Outcome.UNKNOWN, message, leader))
+        self._end_all(RequestFailure(Reason.SHUTTING_DOWN, Outcome.UNKNOWN, message, leader))
 
     # -- called by the streams
 
@@ -406,16 +408,16 @@ class LockHub:
 
     # -- internal methods
 
-    def _denied(self, command: Acquire) -> Denied | None:
+    def _denied(self, command: Acquire) -> RequestFailure | None:
         if self._stopped is not None:
-            return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
+            return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self._limits.lock_streams
         if len(self._waiters) >= limit and self._machine().would_wait(command):
             text = f"too many lock requests are waiting on this node (limit {limit})"
-            return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
+            return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         return None
 
-    def _answered(self, waiter: Waiter, outcome: Answer | Denied) -> None:
+    def _answered(self, waiter: Waiter, outcome: Answer | RequestFailure) -> None:
         waiter.is_answered = True
         if isinstance(outcome, Answer):
             waiter.index, waiter.revision = outcome.index, outcome.revision
@@ -492,7 +494,7 @@ class LockHub:
         """End a waiter's stream, unless it holds the lock. The store never grants its request."""
         found = self._machine().acquisition(waiter.key)
         if found is None or found.standing is not LockRequestState.GRANTED:
-            waiter.end(Denied(refused.reason, Outcome.NOT_APPLIED, refused.message))
+            waiter.end(RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message))
 
     def _check_positions(self, now: float) -> None:
         for waiter in self._position_checks.take_due(now):
@@ -511,8 +513,8 @@ class LockHub:
         self._attach_at = now + period_s
         retry_at = now + min(period_s, self._limits.lock_retry_ms / 1000)
 
-        def done(outcome: Answer | Denied) -> None:
-            if isinstance(outcome, Denied):
+        def done(outcome: Answer | RequestFailure) -> None:
+            if isinstance(outcome, RequestFailure):
                 self._attach_at = min(self._attach_at, retry_at)
 
         longest_ms = self._machine().limits.attach_ms
@@ -529,7 +531,7 @@ class LockHub:
     def _attach_period_s(self) -> float:
         return self._machine().limits.attach_ms / ATTACHES_A_LIMIT / 1000
 
-    def _end_all(self, why: Denied) -> None:
+    def _end_all(self, why: RequestFailure) -> None:
         for waiter in list(self._waiters):
             waiter.end(why)
         self._forget_closed(self._waiters)

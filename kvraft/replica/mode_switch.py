@@ -10,7 +10,7 @@ from typing import Final
 
 from kvraft.core.access_commands import Mode, SetAccess
 from kvraft.core.commands import As, Command, Outcome, Reason, Request
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 
 PEER_TLS_ADVICE: Final = (
     "set --peer-tls-ca, --peer-tls-cert and --peer-tls-key on every node, with a CA that signs no "
@@ -25,7 +25,7 @@ def mode_set_by(command: Command) -> Mode | None:
     return mutation.mode if mutation.__class__ is SetAccess else None
 
 
-def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[Denied]:
+def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[RequestFailure]:
     """Return why access control must not be switched on. `is_open` has the members' reports."""
     names, found = sorted(members), []
     if opened := [name for name in names if is_open.get(name)]:
@@ -33,24 +33,26 @@ def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[Denie
             f"the peer port of {', '.join(opened)} accepts connections from other hosts without a "
             "node's certificate, which would bypass access control"
         )
-        found.append(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=PEER_TLS_ADVICE))
+        found.append(
+            RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=PEER_TLS_ADVICE)
+        )
     if silent := [name for name in names if name not in is_open]:
         text = f"{', '.join(silent)} has not reported whether its peer port bypasses access control"
         advice = "start or remove the member, and try again"
-        found.append(Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice))
+        found.append(RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice))
     return found
 
 
-def closing_refusal(found: Sequence[Denied]) -> Denied | None:
+def closing_refusal(found: Sequence[RequestFailure]) -> RequestFailure | None:
     """Return the refusal to switch access control on, given the obstacles."""
     if not found:
         return None
     first = found[0]
     text = f"cannot switch access control on: {first.message}"
-    return Denied(first.reason, first.outcome, text, advice=first.advice)
+    return RequestFailure(first.reason, first.outcome, text, advice=first.advice)
 
 
-def opening_refusal(requiring: Sequence[str]) -> Denied | None:
+def opening_refusal(requiring: Sequence[str]) -> RequestFailure | None:
     """Return the refusal of a mode other than ON, given the members that require that mode."""
     if not requiring:
         return None
@@ -59,4 +61,4 @@ def opening_refusal(requiring: Sequence[str]) -> Denied | None:
         f"set on {', '.join(requiring)}"
     )
     advice = "restart every node without that setting first"
-    return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
+    return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)

@@ -7,7 +7,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.layouts import value
 from kvraft.core.results import Result
-from kvraft.core.rights import Denial
+from kvraft.core.rights import AccessDenial
 from kvraft.problems import Problem
 
 # -- Outcomes: a result of the state machine, or an error
@@ -23,12 +23,12 @@ class Answer:
     revision: int
     index: int
     """Log index of the command's entry."""
-    denial: Denial | None = None
+    denial: AccessDenial | None = None
     """Why access control has refused the command, or would have refused it but for a dry run."""
 
 
 @value
-class Denied:
+class RequestFailure:
     """The error for a request that was rejected or timed out outside the state machine."""
 
     reason: Reason
@@ -47,13 +47,17 @@ class Denied:
         return f"{self.message}; {self.advice}" if self.advice else self.message
 
 
-def denied_by(problem: Problem, reason: Reason, retry_after_ms: int | None = None) -> Denied:
+def denied_by(
+    problem: Problem, reason: Reason, retry_after_ms: int | None = None
+) -> RequestFailure:
     """Convert a node's warning, such as low disk space, into an error that rejects a command."""
-    return Denied(reason, Outcome.NOT_APPLIED, problem.fact, None, retry_after_ms, problem.advice)
+    return RequestFailure(
+        reason, Outcome.NOT_APPLIED, problem.fact, None, retry_after_ms, problem.advice
+    )
 
 
-Done = Callable[[Answer | Denied], None]
-BarrierDone = Callable[[Denied | None], None]
+Done = Callable[[Answer | RequestFailure], None]
+BarrierDone = Callable[[RequestFailure | None], None]
 
 
 # -- Callers by deadline

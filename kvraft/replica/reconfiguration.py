@@ -21,7 +21,7 @@ from kvraft.replica import member_checks as checks
 from kvraft.replica.follower_health import POLL_S, USUAL_AGE_MS, FollowerHealth, Health
 from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.learners import Learners
-from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.upgrades import Upgrades
 
 STEADY_S: Final = 1.0
@@ -29,7 +29,7 @@ STEADY_S: Final = 1.0
 HAND_OVER_S: Final = 3.0
 """Interval between the attempts of a replaced leader to transfer leadership, which delay writes."""
 RETRY_MS: Final = 50
-BUSY: Final = Denied(
+BUSY: Final = RequestFailure(
     Reason.OVERLOAD,
     Outcome.NOT_APPLIED,
     "another membership change is in progress",
@@ -77,10 +77,14 @@ class Reconfiguration:
         is_free = self._may_change() and members.admitted(present) == present
         denied = self._unsafe(machine, wanted, status) if is_next and is_free else BUSY
 
-        def handed(denied: Denied | None) -> None:
+        def handed(denied: RequestFailure | None) -> None:
             text = f"{status.name} is the leader, and must transfer leadership before it is removed"
             text += "" if denied is None else f": {denied.message}"
-            done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS))
+            done(
+                RequestFailure(
+                    Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS
+                )
+            )
 
         if denied is not None:
             done(denied)
@@ -99,27 +103,31 @@ class Reconfiguration:
 
     def _unsafe(
         self, machine: StateMachine, wanted: Configure, status: ConsensusStatus
-    ) -> Denied | None:
+    ) -> RequestFailure | None:
         present, health = machine.configuration, self._health.of(status)
         before, after = voters(present), voters(wanted)
         if len(before ^ after) > 1:
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change only one voter at a time")
+            return RequestFailure(
+                Reason.INVALID, Outcome.NOT_APPLIED, "change only one voter at a time"
+            )
         if not status.peers and not self._consensus.addresses()[status.name]:
             text = f"no other node can reach {status.name}"
             advice = "first restart that node with --peer-listen set to an address of its machine"
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
+            return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
         if not present.generation and (
             taken := checks.address_in_use(wanted, self._consensus.addresses())
         ):
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, taken)
+            return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, taken)
         if before != after and (lacking := checks.lacking(after, health)):
-            return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)
+            return RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)
         replaced = members.leaving(wanted).keys() - members.leaving(present).keys()
         for name in () if wanted.is_forced else sorted(before - after | replaced):
             if down := checks.down_beside(present, name, health):
                 text = f"cannot remove {name}, which is healthy, while {down} cannot be reached"
                 advice = f"start, replace or remove {down} first, or confirm with --force"
-                return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice)
+                return RequestFailure(
+                    Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, text, advice=advice
+                )
         return None
 
     def _hand_over(
@@ -150,7 +158,7 @@ class Reconfiguration:
         elif self._with_addresses(wanted).peers != present.peers:
             self._propose(machine, wanted, lambda _: None)
 
-    def _handed(self, denied: Denied | None) -> None:
+    def _handed(self, denied: RequestFailure | None) -> None:
         if denied is not None:
             self._event(f"this node is being replaced, but could not transfer leadership: {denied}")
 
@@ -216,7 +224,7 @@ class Reconfiguration:
         if records_replacements(machine.version):
             wanted = members.with_history(before, wanted)
 
-        def answered(outcome: Answer | Denied) -> None:
+        def answered(outcome: Answer | RequestFailure) -> None:
             if isinstance(outcome, Answer) and before.generation:
                 self._event(f"the members are now: {_described(wanted)}")
             done(outcome)

@@ -82,9 +82,9 @@ from kvraft.replica.outcomes import (
     Answer,
     BarrierDone,
     Deadlines,
-    Denied,
     Done,
     Expiring,
+    RequestFailure,
     bucket_of,
     expire,
 )
@@ -114,7 +114,7 @@ class _ReadGroup:
         self.callbacks: list[BarrierDone] = []
         self.reads = 0
 
-    def finish(self, denied: Denied | None) -> None:
+    def finish(self, denied: RequestFailure | None) -> None:
         """Call the callbacks that have not been called yet."""
         callbacks, self.callbacks = self.callbacks, []
         for done in callbacks:
@@ -142,7 +142,7 @@ class Readers:
         """
         if self.count + reads > self._limits.readers:
             text = f"too many reads are waiting for a quorum ({self.count})"
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
+            done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
             return
         self.count += reads
         group = self.waiting[-1] if self.waiting else None
@@ -179,11 +179,11 @@ class Readers:
     def expire(self, now: float) -> None:
         for group in self.deadlines.take_due(now):
             text = "the deadline passed before a quorum confirmed the read"
-            group.finish(Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text))
+            group.finish(RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, text))
 
-    def _no_round(self, failure: Failure) -> Denied:
+    def _no_round(self, failure: Failure) -> RequestFailure:
         text, retry_ms = f"no quorum confirmed the read: {failure.value}", self._limits.retry_ms
-        return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
+        return RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
 
 
 # -- The replica
@@ -373,7 +373,7 @@ class Replica:
         elif self.leader is None:
             done(self._no_quorum("no leader is known"))
         elif self.serving.requires_access and mode_set_by(command) not in (None, Mode.ON):
-            done(cast("Denied", opening_refusal(self._confirmations.requiring())))
+            done(cast("RequestFailure", opening_refusal(self._confirmations.requiring())))
         else:
             self._forwarder.forward(
                 self.leader, command, now=self.now(), deadline=deadline, done=done
@@ -402,7 +402,9 @@ class Replica:
         self._has_accepted = True
         self._environment.wake()
 
-    def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
+    def state_hash(
+        self, deadline: float, done: Callable[[list[StateHash] | RequestFailure], None]
+    ) -> None:
         nonce = int(self._environment.random() * (1 << 53)) + 1
         hashing_s = self.machine.state_bytes / self._limits.hash_bytes_per_s
         limit = self.now() + self._limits.hash_wait_ms / 1000 + hashing_s
@@ -411,7 +413,7 @@ class Replica:
                 HashMarker(nonce), deadline, lambda told: self._hashes.on_marked(nonce, told)
             )
 
-    def take_snapshot(self, deadline: float, done: Callable[[int | Denied], None]) -> None:
+    def take_snapshot(self, deadline: float, done: Callable[[int | RequestFailure], None]) -> None:
         denied = self._denied_locally()
         if denied is not None:
             done(denied)
@@ -431,7 +433,7 @@ class Replica:
         if said is not None and said.command_version == FIRST_VERSION:
             text = f"the leader {said.name} runs a kvraft version that cannot pause upgrades"
             advice = "transfer leadership to an upgraded node first (`kvraft transfer`)"
-            done(Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice))
+            done(RequestFailure(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice))
             return
         done(self.handover.refused(NotHandedOver(f"{self.name} is not the leader")))
 
@@ -445,7 +447,7 @@ class Replica:
         return self._environment.open_backup(is_incomplete=is_incomplete)
 
     @property
-    def overloaded(self) -> Denied | None:
+    def overloaded(self) -> RequestFailure | None:
         overloaded = self._batcher.overloaded
         return overloaded if overloaded is None or self._denied() is None else None
 
@@ -475,7 +477,7 @@ class Replica:
         following = min(self.machine.version + 1, NEWEST_VERSION)
         return not waits_for(self.consensus, self.machine, following)
 
-    def access_obstacles(self) -> list[Denied]:
+    def access_obstacles(self) -> list[RequestFailure]:
         members = {self.name, *(peer.name for peer in self.consensus.status().peers)}
         reported = {**self.reports.open_peer_ports(), self.name: self.is_peer_port_open}
         return obstacles(members, reported)
@@ -751,7 +753,7 @@ class Replica:
         self._throttle.stop()
         text = f"this node is no longer the leader: {reason}"
         self._batcher.refuse_queued(
-            Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader, retry_after_ms=50)
+            RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader, retry_after_ms=50)
         )
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
@@ -791,13 +793,13 @@ class Replica:
 
     # -- admission: a command rejected here was never proposed, so it is NOT_APPLIED
 
-    def _denied(self) -> Denied | None:
+    def _denied(self) -> RequestFailure | None:
         """Return why this node cannot serve requests that need a quorum, or None if it can."""
         if not self._stopping and not self.consensus.quorum_reachable():
             return self._no_quorum("no majority of the nodes is reachable")
         return self._denied_locally()
 
-    def _denied_locally(self) -> Denied | None:
+    def _denied_locally(self) -> RequestFailure | None:
         if self._stopping:
             return self._shutting_down()
         if not self.machine.cluster_id:
@@ -808,14 +810,14 @@ class Replica:
         """Handle a command from a follower. A forwarded command is never forwarded again."""
         deadline = self.now() + forward.left_ms / 1000
 
-        def reply(outcome: Answer | Denied) -> None:
+        def reply(outcome: Answer | RequestFailure) -> None:
             answer = ForwardReply(forward.request_id, outcome)
             self._forwarder.answers.send(peer, answer, deadline)
 
         denied = None if self._has_accepted else self._denied()
         if denied is None and self.consensus.role is not Role.LEADER:
             text = f"{self.name} is not the leader"
-            denied = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, self.leader)
+            denied = RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, self.leader)
         if denied is not None:
             reply(denied)
             return
@@ -866,7 +868,7 @@ class Replica:
             self._has_accepted = True
             self._environment.wake()
 
-    def _switch_refusal(self, mode: Mode) -> Denied | None:
+    def _switch_refusal(self, mode: Mode) -> RequestFailure | None:
         if mode is not Mode.ON:
             return opening_refusal(self._confirmations.requiring())
         is_on = self.machine.access.mode is Mode.ON
@@ -875,11 +877,11 @@ class Replica:
     def _validate(self, command: Command) -> Refused | None:
         return validate(command, self._request_limits)
 
-    def _shutting_down(self) -> Denied:
+    def _shutting_down(self) -> RequestFailure:
         text = f"{self.name} is shutting down"
-        return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
+        return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
 
-    def _too_large_yet(self, command: Command) -> Answer | Denied | None:
+    def _too_large_yet(self, command: Command) -> Answer | RequestFailure | None:
         """Enforce the size limits of old cluster versions. Only the leader knows the version."""
         refused = validate(command, self._old_request_limits)
         if refused is None:
@@ -891,11 +893,11 @@ class Replica:
         message = f"{refused.message}; {higher}"
         return Answer(replace(refused, message=message), self.machine.revision, self.machine.index)
 
-    def _no_quorum(self, text: str) -> Denied:
+    def _no_quorum(self, text: str) -> RequestFailure:
         limits = self._limits
         is_soon = (self.now() - self._leader_lost_at) * 1000 < limits.soon_ms
         retry_ms = limits.retry_soon_ms if is_soon else limits.retry_ms
-        return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
+        return RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
 
     # -- internal methods
 

@@ -25,7 +25,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.retry_queue import Retried, RetryQueue
 from kvraft.replica.sessions import SessionPool, Submitter
 
@@ -84,7 +84,7 @@ class Retries:
         """The time from which `tick` must be called in each loop iteration."""
         self.revision = 0
         """The highest revision in a result so far. A follower can get a result before the entry."""
-        self._stopping: Denied | None = None
+        self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
     def submit(self, command: Command, deadline: float, done: Done) -> Cancellable:
@@ -92,9 +92,10 @@ class Retries:
 
         The outcome is one of the following:
         - The command's result. If it was recovered from a truncated stored result, it is a
-          `Replayed` with `omitted` set. NO_SPACE and similar rejections arrive as `Denied`.
-        - `Denied` with NOT_APPLIED: the command has not been applied and never will be.
-        - `Denied` with UNKNOWN: no result arrived in time, and an attempt had an unknown outcome.
+          `Replayed` with `omitted` set. NO_SPACE and similar rejections arrive as `RequestFailure`.
+        - `RequestFailure` with NOT_APPLIED: the command has not been applied and never will be.
+        - `RequestFailure` with UNKNOWN: no result arrived in time, and an attempt had an unknown
+          outcome.
         """
         request: _Command
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
@@ -111,14 +112,14 @@ class Retries:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
 
-    def is_temporary(self, denied: Denied) -> bool:
+    def is_temporary(self, denied: RequestFailure) -> bool:
         """Return whether a later attempt may succeed."""
         if denied.reason is Reason.UPGRADE_PENDING:  # a new cluster starts at an old version
             return self.node.upgrades_soon()
         return denied.reason in TEMPORARY
 
     def queue(
-        self, queue: RetryQueue, request: Retried, cause: Denied | None, *, first: bool
+        self, queue: RetryQueue, request: Retried, cause: RequestFailure | None, *, first: bool
     ) -> None:
         """Let a request wait for its next attempt. `cause` is the error of its last attempt."""
         if self._stopping is not None and (self._has_stopped or not request.is_followed_up):
@@ -149,13 +150,13 @@ class Retries:
         self.writes.resume()
         self.others.resume()
 
-    def drain(self, why: Denied) -> None:
+    def drain(self, why: RequestFailure) -> None:
         """Begin a shutdown. Only requests that had an unknown outcome are attempted again."""
         self._stopping, self.due_at = why, -inf
         for queue in (self.writes, self.others):
             queue.reject(why, keep_follow_ups=not self._has_stopped)
 
-    def stop(self, why: Denied) -> None:
+    def stop(self, why: RequestFailure) -> None:
         """End a shutdown: fail all waiting requests, and make no further attempts."""
         self._has_stopped = True
         self.drain(why)
@@ -172,7 +173,7 @@ class Retries:
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
         closing.attempt()
 
-    def _on_opened(self, denied: Denied | None) -> None:
+    def _on_opened(self, denied: RequestFailure | None) -> None:
         self.due_at = -inf
         if denied is None:
             self.writes.resume()
@@ -195,13 +196,13 @@ class _Read:
     def attempt(self) -> None:
         self._retries.node.read_barrier(self.deadline, self.on_outcome, self._reads)
 
-    def on_outcome(self, denied: Denied | None) -> None:
+    def on_outcome(self, denied: RequestFailure | None) -> None:
         if denied is not None and self._retries.is_temporary(denied):
             self._retries.queue(self._retries.others, self, denied, first=True)
         else:
             self._done(denied)
 
-    def give_up(self, denied: Denied) -> None:
+    def give_up(self, denied: RequestFailure) -> None:
         self._done(denied)
 
 
@@ -222,7 +223,7 @@ class _Command:
         submit = node.follow_up if self.is_followed_up else node.submit
         submit(self._command, self.deadline, self._on_outcome)
 
-    def wait(self, cause: Denied | None, *, first: bool = True) -> None:
+    def wait(self, cause: RequestFailure | None, *, first: bool = True) -> None:
         """Wait for the next attempt, unless the command is cancelled or invalid."""
         retries, machine = self._retries, self._retries.node.machine
         if self._done is None:
@@ -233,10 +234,10 @@ class _Command:
             self.size = self.size or len(encode_command(self._command))
             retries.queue(self._queue(), self, cause, first=first)
 
-    def give_up(self, denied: Denied) -> None:
+    def give_up(self, denied: RequestFailure) -> None:
         if self.is_followed_up and denied.outcome is not Outcome.UNKNOWN:
             text = f"an attempt had an unknown outcome, and no retry succeeded: {denied.message}"
-            denied = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+            denied = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
         self._finish(denied)
 
     def cancel(self) -> None:
@@ -248,14 +249,14 @@ class _Command:
     def _queue(self) -> RetryQueue:
         return self._retries.others
 
-    def _on_outcome(self, outcome: Answer | Denied) -> None:
+    def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
         if isinstance(outcome, Answer):
             self._finish(outcome)
         else:
             is_keepalive = isinstance(unwrapped(self._command), LeaseKeepAlive)
             self._on_denied(outcome, may_repeat=is_keepalive)
 
-    def _on_denied(self, denied: Denied, *, may_repeat: bool) -> None:
+    def _on_denied(self, denied: RequestFailure, *, may_repeat: bool) -> None:
         """Handle a failed attempt. `may_repeat` permits a retry after an unknown outcome."""
         is_unknown = denied.outcome is Outcome.UNKNOWN
         self.is_followed_up |= is_unknown
@@ -264,7 +265,7 @@ class _Command:
         else:
             self.give_up(denied)
 
-    def _finish(self, outcome: Answer | Denied | None) -> None:
+    def _finish(self, outcome: Answer | RequestFailure | None) -> None:
         identity, done, self._identity, self._done = self._identity, self._done, None, None
         if identity is not None:
             self._retries.sessions.release(identity)
@@ -316,8 +317,8 @@ class _Write(_Command):
     def _queue(self) -> RetryQueue:
         return self._retries.writes if self._identity is None else self._retries.others
 
-    def _on_outcome(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):
+    def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
+        if isinstance(outcome, RequestFailure):
             if outcome.outcome is Outcome.NOT_APPLIED:
                 self._release()
             if outcome.reason is Reason.NO_SPACE:  # a result, as no earlier attempt was applied
@@ -340,14 +341,16 @@ class _Write(_Command):
             self._retries.sessions.suspend()
         return refused.reason in {Reason.SESSION_EXPIRED, Reason.OVERLOAD}
 
-    def _on_resolved(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):
+    def _on_resolved(self, outcome: Answer | RequestFailure) -> None:
+        if isinstance(outcome, RequestFailure):
             self._on_denied(outcome, may_repeat=True)
             return
         found = outcome.result
         if isinstance(found, Refused):
             self._rejects_identity(found)
-            self._on_denied(Denied(found.reason, Outcome.UNKNOWN, found.message), may_repeat=True)
+            self._on_denied(
+                RequestFailure(found.reason, Outcome.UNKNOWN, found.message), may_repeat=True
+            )
             return
         assert isinstance(found, Resolved), found
         if found.result is not None:

@@ -6,9 +6,11 @@ from typing import Protocol
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Deadlines, Denied
+from kvraft.replica.outcomes import Deadlines, RequestFailure
 
-_LATE = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "the deadline passed while the request waited")
+_LATE = RequestFailure(
+    Reason.DEADLINE, Outcome.NOT_APPLIED, "the deadline passed while the request waited"
+)
 
 
 class Retried(Protocol):
@@ -24,7 +26,7 @@ class Retried(Protocol):
 
     def attempt(self) -> None: ...
 
-    def give_up(self, denied: Denied) -> None:
+    def give_up(self, denied: RequestFailure) -> None:
         """Fail the request, because it cannot be attempted again for the given reason."""
 
 
@@ -47,7 +49,7 @@ class RetryQueue:
         is_full = count >= limits.retry_requests or self._bytes + request.size > limits.queue_bytes
         if is_full and not request.is_followed_up:
             text = f"{count} requests of {self._bytes} bytes are already waiting on this node"
-            request.give_up(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text))
+            request.give_up(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text))
             return
         self.waiting[request] = counted = 0 if request.is_followed_up else request.size
         self.waiting.move_to_end(request, last=not first)
@@ -62,7 +64,7 @@ class RetryQueue:
         if not self.waiting:
             self._cause = _LATE
 
-    def pause(self, now: float, cause: Denied | None) -> None:
+    def pause(self, now: float, cause: RequestFailure | None) -> None:
         """Make no attempt for a short time. `cause` is the error of the last attempt, if any."""
         limits, asked_ms = self._limits, None if cause is None else cause.retry_after_ms
         self._resume_at = now + min(asked_ms or limits.retry_soon_ms, limits.retry_ms) / 1000
@@ -91,7 +93,7 @@ class RetryQueue:
                 request.attempt()
         return False
 
-    def reject(self, denied: Denied, *, keep_follow_ups: bool) -> None:
+    def reject(self, denied: RequestFailure, *, keep_follow_ups: bool) -> None:
         """Fail the waiting requests with `denied`."""
         for request in tuple(self.waiting):
             if request in self.waiting and not (keep_follow_ups and request.is_followed_up):

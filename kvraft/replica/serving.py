@@ -18,9 +18,9 @@ from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
-from kvraft.core.rights import Denial
+from kvraft.core.rights import AccessDenial
 
-LOCKED: Final = Denial(
+LOCKED: Final = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "this node requires access control, and accepts only its recovery token until it has"

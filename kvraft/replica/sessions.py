@@ -9,7 +9,7 @@ from kvraft.core.deduplication import FIRST_SEQUENCE
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import SessionResult
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
 OPEN_S = 5.0
 """Deadline for opening a session."""
@@ -53,7 +53,10 @@ class SessionPool:
     """
 
     def __init__(
-        self, node: Submitter, limits: ReplicaLimits, on_opened: Callable[[Denied | None], None]
+        self,
+        node: Submitter,
+        limits: ReplicaLimits,
+        on_opened: Callable[[RequestFailure | None], None],
     ) -> None:
         """`on_opened` is called after each attempt to open a session, with its error or None."""
         self._node, self._limits, self._on_opened = node, limits, on_opened
@@ -129,9 +132,9 @@ class SessionPool:
                     return session
         return _NO_SESSION
 
-    def _opened(self, outcome: Answer | Denied) -> None:
+    def _opened(self, outcome: Answer | RequestFailure) -> None:
         self._is_opening = False
-        if isinstance(outcome, Denied):
+        if isinstance(outcome, RequestFailure):
             self._on_opened(outcome)
             return
         if isinstance(outcome.result, SessionResult):

@@ -12,7 +12,7 @@ from kvraft.core.snapshot import StateLoader
 from kvraft.replica.forwarding import HashReport, encode
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
 
 # -- Taking snapshots
 #
@@ -21,8 +21,8 @@ from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied
 # and fsyncs the file.
 
 
-SnapshotDone = Callable[[int | Denied], None]
-_Asker = Caller[int | Denied]
+SnapshotDone = Callable[[int | RequestFailure], None]
+_Asker = Caller[int | RequestFailure]
 
 
 class Snapshotter:
@@ -57,7 +57,7 @@ class Snapshotter:
         """Request a new snapshot, and call `done` with its log index once it is durable."""
         if len(self.deadlines) >= self._limits.snapshot_askers:
             text = f"too many requests are waiting for a snapshot ({len(self.deadlines)})"
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
+            done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return
         asker = _Asker(deadline, done)
         self._asked.append(asker)
@@ -69,7 +69,7 @@ class Snapshotter:
         for asker in self.deadlines.take_due(now):
             self._asked = [other for other in self._asked if other is not asker]
             text = "the deadline passed before the snapshot was durable"
-            asker.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
+            asker.finish(RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def abort(self) -> None:
         """Abort the snapshot in progress. Waiting requests are served by the next snapshot."""
@@ -151,7 +151,7 @@ class Snapshotter:
 # collects them. If a node cannot compute its hash, the response lists that hash as missing.
 
 
-Gathered = Callable[[list[StateHash] | Denied], None]
+Gathered = Callable[[list[StateHash] | RequestFailure], None]
 
 
 @dataclass(slots=True)
@@ -163,7 +163,7 @@ class _Hashing:
     """The incremental hash computation. It yields None until it yields the final hash."""
 
 
-class _Request(Caller[list[StateHash] | Denied]):
+class _Request(Caller[list[StateHash] | RequestFailure]):
     """A client's request that waits for the state hashes of all nodes."""
 
     __slots__ = ("heard", "marked", "nonce")
@@ -199,18 +199,18 @@ class Hashes:
         """
         if len(self._requests) >= self._limits.hash_requests:
             text = f"too many state hash requests are in progress ({len(self._requests)})"
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
+            done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return False
         request = self._requests[nonce] = _Request(nonce, deadline, done)
         self.deadlines.add(request)
         return True
 
-    def on_marked(self, nonce: int, outcome: Answer | Denied) -> None:
+    def on_marked(self, nonce: int, outcome: Answer | RequestFailure) -> None:
         """Handle the result of proposing the log entry that makes all nodes hash their state."""
         request = self._requests.get(nonce)
         if request is None:
             return
-        if isinstance(outcome, Denied):
+        if isinstance(outcome, RequestFailure):
             self._finish(request, outcome)
         else:
             request.marked = True
@@ -262,7 +262,7 @@ class Hashes:
                 self._finish(request, _told(request))
             else:
                 text = "the deadline passed before the hash request was applied"
-                self._finish(request, Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
+                self._finish(request, RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def _report(self, report: HashReport) -> None:
         message = encode(report)
@@ -270,10 +270,10 @@ class Hashes:
             self._consensus.send_to_peer(peer.name, message)
         self.on_report(self._name, report)
 
-    def _finish(self, request: _Request, outcome: list[StateHash] | Denied) -> None:
+    def _finish(self, request: _Request, outcome: list[StateHash] | RequestFailure) -> None:
         self._requests.pop(request.nonce, None)
         self.deadlines.discard(request)
-        if not isinstance(outcome, Denied):
+        if not isinstance(outcome, RequestFailure):
             is_same = len({each.digest for each in outcome}) <= 1
             if not is_same or len(outcome) == 1 + len(self._consensus.status().peers):
                 self.mismatch = not is_same

@@ -14,7 +14,7 @@ from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
-from kvraft.replica.outcomes import Denied, denied_by
+from kvraft.replica.outcomes import RequestFailure, denied_by
 from kvraft.replica.traits import takes_space
 
 # -- Admission control, based on available space
@@ -45,13 +45,17 @@ class Admission:
     def set_free_disk(self, free_bytes: int | None) -> None:
         self.free_disk_bytes = free_bytes
 
-    def check(self, command: Command, machine: StateMachine) -> Denied | None:
+    def check(self, command: Command, machine: StateMachine) -> RequestFailure | None:
         """Return a NO_SPACE error if a command needs space that is not available, else None."""
         if command.__class__ is As:
             command = command.command
         if isinstance(command, SetLimits):
             excess = too_low(command, machine) or self.memory.excess(command, machine)
-            return None if excess is None else Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
+            return (
+                None
+                if excess is None
+                else RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
+            )
         full = self.full(machine)
         if (full is None and self._has_disk) or not takes_space(command):
             return None

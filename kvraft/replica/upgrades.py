@@ -24,7 +24,7 @@ from kvraft.core.members import leaving, voters
 from kvraft.core.versions import HELD, RELEASES, SKIPS_MEMBERS_SINCE, known_version
 from kvraft.replica.leadership import MemberProposer
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 
 Submit = Callable[[MemberDisk, Done], None]
 
@@ -57,9 +57,9 @@ class Upgrades:
         self._hold: bool | None = None
         """An operator's pending request to hold (True) or allow (False) the upgrade, or None."""
         self.poll_at = 0.0
-        self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
+        self.deadlines: Deadlines[Caller[RequestFailure | None]] = Deadlines()
         """Requests to pause or resume the upgrade that are waiting to be committed."""
-        self._holders: list[Caller[Denied | None]] = []
+        self._holders: list[Caller[RequestFailure | None]] = []
 
     def step(self, machine: StateMachine, now: float) -> None:
         """Propose a member's changed version, or upgrade the cluster if all members are ready."""
@@ -92,11 +92,11 @@ class Upgrades:
         Calls `proceed` once the new version is in use, or else `done` with the reason.
         """
 
-        def answered(outcome: Answer | Denied) -> None:
+        def answered(outcome: Answer | RequestFailure) -> None:
             if self._is_leading and machine.version >= version_of(wanted):
                 proceed()
             else:  # the membership change was not proposed, whatever happened to the upgrade
-                done(pending([outcome.message] if isinstance(outcome, Denied) else []))
+                done(pending([outcome.message] if isinstance(outcome, RequestFailure) else []))
 
         upgrade = self._possible(machine, present(self._consensus), wanted)
         if upgrade is None or self._is_busy or self._hold is not None:
@@ -132,10 +132,12 @@ class Upgrades:
         if self._hold is not None and self._hold != held:
             text = "this request to pause or resume the upgrade was overridden by a later request"
             self._settle(
-                Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`")
+                RequestFailure(
+                    Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`"
+                )
             )
         self._hold = held
-        caller: Caller[Denied | None] = Caller(deadline, done)
+        caller: Caller[RequestFailure | None] = Caller(deadline, done)
         self._holders.append(caller)
         self.deadlines.add(caller)
         self.poll_at = 0.0
@@ -145,31 +147,33 @@ class Upgrades:
         self._is_leading = False
         text = "this node is no longer the leader"
         self._settle(
-            Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
+            RequestFailure(
+                Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`"
+            )
         )
 
     def expire(self, now: float) -> None:
         for caller in self.deadlines.take_due(now):
             text = "the deadline passed before the upgrade setting was stored"
             caller.finish(
-                Denied(Reason.DEADLINE, Outcome.UNKNOWN, text, advice="see `kvraft status`")
+                RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text, advice="see `kvraft status`")
             )
 
-    def _settle(self, outcome: Denied | None) -> None:
+    def _settle(self, outcome: RequestFailure | None) -> None:
         self._hold = None
         for caller in self._holders:
             self.deadlines.discard(caller)
             caller.finish(outcome)
         self._holders.clear()
 
-    def _too_late(self, machine: StateMachine) -> Denied | None:
+    def _too_late(self, machine: StateMachine) -> RequestFailure | None:
         """Return an error if no upgrade is pending, so that there is nothing to pause."""
         known = [known_version(each.command_version) for each in machine.members.values()]
         known += [hello.command_version for hello in present(self._consensus).values()]
         if machine.version < max(known):
             return None
         text = f"no upgrade is pending: the cluster uses the newest version, {machine.version}"
-        return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
+        return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text)
 
     def _propose(self, upgrade: Upgrade, done: Done) -> None:
         if upgrade.without:
@@ -180,7 +184,7 @@ class Upgrades:
             )
         self._membership.configure(upgrade, done)
 
-    def _answered(self, _outcome: Answer | Denied) -> None:
+    def _answered(self, _outcome: Answer | RequestFailure) -> None:
         self._submitted = False
         self.poll_at = 0.0
 
@@ -191,7 +195,9 @@ class Upgrades:
         return hello.command_version
 
 
-def too_early(consensus: Consensus, machine: StateMachine, command: Command) -> Denied | None:
+def too_early(
+    consensus: Consensus, machine: StateMachine, command: Command
+) -> RequestFailure | None:
     """Refuse a command that needs a newer version, unless the leader can upgrade for it."""
     waits, hellos = waits_for(consensus, machine, version_of(command), command), present(consensus)
     if not waits and _drops_absent_voter(machine, hellos, command):
@@ -208,9 +214,9 @@ def too_early(consensus: Consensus, machine: StateMachine, command: Command) -> 
     )
 
 
-def pending(waits: Collection[str], advice: str = "") -> Denied:
+def pending(waits: Collection[str], advice: str = "") -> RequestFailure:
     text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
-    return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice)
+    return RequestFailure(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice)
 
 
 def waits_for(

@@ -15,7 +15,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Deadlines, Denied
+from kvraft.replica.outcomes import Deadlines, RequestFailure
 
 # -- Topics: watches of the same keys share one buffer of events
 #
@@ -572,7 +572,7 @@ class WatchHub:
         progress_ms: int,
         on_news: Callable[[], None],
         permit: Permit = ANONYMOUS_PERMIT,
-    ) -> Watcher | WatchEnd | Denied:
+    ) -> Watcher | WatchEnd | RequestFailure:
         """Open a watch at revision `start`, or after the current revision if `start` is None.
 
         In the second case, run a read barrier first, so that the current revision is not stale.
@@ -672,16 +672,18 @@ class WatchHub:
 
     # -- internal methods
 
-    def _denied(self, spec: WatchSpec) -> Denied | None:
+    def _denied(self, spec: WatchSpec) -> RequestFailure | None:
         if self._stopped is not None:
-            return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
+            return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self.limits.watches
         if len(self._watchers) >= limit:
             text = f"too many watches are open on this node (limit {limit})"
-            return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
+            return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         if spec.needs_leader and self._is_leaderless(self._alarm.now()):
             text, retry_ms = "this node knows no leader", self.limits.retry_ms
-            return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
+            return RequestFailure(
+                Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms
+            )
         return None
 
     @staticmethod

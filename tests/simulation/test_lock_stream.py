@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.core.commands import Acquire, LeaseGrant, Release
 from kvraft.core.results import Ending, LockRequestState, Refused
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.simulation.client_process import NoAnswer, Reply, mutate
 from kvraft_chaos.simulation.locking import SILENCE_S, acquiring, following, hanging_up
 from kvraft_chaos.simulation.node import Settings
@@ -41,7 +41,7 @@ def test_a_waiter_is_notified_when_the_lock_is_granted(world):
     told(world, "A", mutate(Release(b"first")))
     world.until(lambda: promise.done, 1.0)
     assert promise._value.value.standing is LockRequestState.GRANTED
-    assert isinstance(told(world, "B", following(SECOND)), Denied), "the stream is over"
+    assert isinstance(told(world, "B", following(SECOND)), RequestFailure), "the stream is over"
     world.run(3.0)
     assert standing(world).standing is LockRequestState.GRANTED
 
@@ -54,7 +54,7 @@ def test_a_request_without_news_is_answered_at_its_deadline(world):
 def test_a_refusal_ends_the_stream(world):
     nobody = Acquire(b"other", (b"lock",), lease_id=99)
     assert isinstance(told(world, "B", acquiring(nobody)), Refused)
-    assert isinstance(told(world, "B", following(nobody)), Denied)
+    assert isinstance(told(world, "B", following(nobody)), RequestFailure)
 
 
 @pytest.mark.parametrize("hangs_up", [True, False])

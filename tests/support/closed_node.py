@@ -89,7 +89,7 @@ class ClosedNode:
         self.services = Services(node, limits=limits, etcd=EtcdServices, recovery=recovery)
         self.methods = all_methods(self.services)
         self.refusals = []
-        self.services.gatekeeper.refusals.listeners.append(self.refusals.append)
+        self.services.access_controller.refusals.listeners.append(self.refusals.append)
         self._http = HttpServer(self.services, ())
         self._addresses, self._channels = {}, {}
 

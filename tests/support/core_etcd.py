@@ -9,7 +9,7 @@ from core_traffic import KEYS, LEASE_IDS, Traffic
 from kvraft.core.commands import Bootstrap, Reason, Upgrade
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import Compare, EtcdCommand, EtcdRange, EtcdTxn
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 from kvraft.core.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
 from kvraft.core.snapshot import restored
 from kvraft.core.validation import validate
@@ -107,7 +107,7 @@ class EtcdPair(Pair):
         assert (refused and refused.reason) == model.readable.refusal(revision), revision
         if refused is None:
             expected = selected(query, model.entries_at(revision))
-            self.reads.append(CheckedRead(query, Moment(revision), expected, fail))
+            self.reads.append(CheckedRead(query, HistoryPoint(revision), expected, fail))
 
     def evaluate(self, txn):
         """Run a transaction without a log entry."""

@@ -7,11 +7,11 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import PROBE, LockHub, Waiter
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
 SMALL = replace(ReplicaLimits(), lock_streams=5, lock_wakes=2)
-LOST = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "lost")
-REFUSED = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")
+LOST = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "lost")
+REFUSED = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")
 
 
 def acquire(key: bytes, *names: bytes, **fields) -> Acquire:
@@ -112,7 +112,7 @@ class LockHubHarness:
             self.machine.apply(self.machine.index + 1, entry)
             self.hub.feed(entry.commands)
 
-    def deny(self, denied: Denied) -> None:
+    def deny(self, denied: RequestFailure) -> None:
         """Refuse all submitted commands."""
         waiting, self.waiting = self.waiting, []
         for _, _, done in waiting:

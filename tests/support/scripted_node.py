@@ -17,7 +17,7 @@ from kvraft.replica.forwarding import Report
 from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
-from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.reports import PeerReport
 from kvraft.replica.retries import Retries
 from kvraft.replica.serving import Serving
@@ -60,19 +60,19 @@ class ScriptedNode:
         self.leader: str | None = name
         self.cluster_name = ""
         self.reachable = True
-        self.overloaded: Denied | None = None
+        self.overloaded: RequestFailure | None = None
         self.requests = RequestLimits()
         self.submitted: list[tuple[Command, float]] = []
         self.barriers: list[float] = []
-        self.script: list[Answer | Denied] = []
+        self.script: list[Answer | RequestFailure] = []
         """Answers that are given instead of applying, or instead of a barrier, first one first."""
         self.hold = False
         self.held: list[tuple[Command | None, Callable[[], None]]] = []
         self.time_ms = 0
         self.backup = BytesBackup(b"", 0, 0)
-        self.transfer: Denied | None = None
+        self.transfer: RequestFailure | None = None
         self.holds: bool | None = None
-        self.hashes: list[StateHash] | Denied = []
+        self.hashes: list[StateHash] | RequestFailure = []
         self._arrived = asyncio.Event()
         self.clock: Callable[[], float] | None = None
         self.watches = WatchHub(self, ReplicaLimits(), lambda: self.machine)
@@ -139,7 +139,7 @@ class ScriptedNode:
         self.barriers += [deadline] * reads
         if self.script:
             denied = self.script.pop(0)
-            assert isinstance(denied, Denied)
+            assert isinstance(denied, RequestFailure)
             done(denied)
             return
         self._when_released(None, lambda: done(None))
@@ -207,7 +207,7 @@ class ScriptedNode:
     def upgrades_soon(self) -> bool:
         return False
 
-    def access_obstacles(self) -> list[Denied]:
+    def access_obstacles(self) -> list[RequestFailure]:
         return []
 
     def unconfirmed_members(self) -> list[str]:
@@ -222,7 +222,9 @@ class ScriptedNode:
     def begin(self, without: Collection[str]) -> str | None:
         return f"{self.name} belongs to a cluster that is already bootstrapped"
 
-    def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
+    def state_hash(
+        self, deadline: float, done: Callable[[list[StateHash] | RequestFailure], None]
+    ) -> None:
         done(self.hashes)
 
     def transfer_leadership(self, to: str | None, deadline: float, done: BarrierDone) -> None:
@@ -234,7 +236,7 @@ class ScriptedNode:
         self.holds = hold
         done(self.script.pop(0) if self.script else None)
 
-    def take_snapshot(self, deadline: float, done: Callable[[int | Denied], None]) -> None:
+    def take_snapshot(self, deadline: float, done: Callable[[int | RequestFailure], None]) -> None:
         self.barriers.append(deadline)
         done(self.script.pop(0) if self.script else self.backup.index)
 

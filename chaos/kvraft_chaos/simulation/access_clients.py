@@ -12,7 +12,7 @@ from kvraft.core import commands as c
 from kvraft.core.access_commands import Mode, SetAccess, SetQuota
 from kvraft.core.conditions import Clause, Operator, Target
 from kvraft.core.results import AcquireResult, LeaseResult
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation import campaign
@@ -129,7 +129,7 @@ class AccessClients(Clients):
     def _write(self, secret: Secret, command: c.Command) -> None:
         sent_at = self._world.now
 
-        def done(outcome: Answer | Denied) -> None:
+        def done(outcome: Answer | RequestFailure) -> None:
             self.tally.done += 1
             if isinstance(outcome, Answer) and isinstance(lease := outcome.result, LeaseResult):
                 self.watch.told(lease.lease_id, lease.ttl_ms, sent_at, outcome.index)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.access.gatekeeper import Submission
+from kvraft.api.access.controller import Submission
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.core.access_commands import Grant, Verb
@@ -16,7 +16,7 @@ from kvraft.core.commands import Acquire, Command
 from kvraft.core.etcd_commands import EtcdCommand
 from kvraft.core.results import AcquireResult, LockRequestState, Refused
 from kvraft.replica.credentials import ABSENT, Credential
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.watches import Kind, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.access_checks import DENIALS, AccessChecks, Asking, Secret
@@ -97,9 +97,9 @@ class AccessFrontend:
         asking = self._checks.begin(secret, command, (), _rights_at(node))
         self._checks.submitted(secret, command)
 
-        def checked(outcome: Answer | Denied) -> None:
-            error = outcome if isinstance(outcome, Denied) else outcome.result
-            if isinstance(error, Denied | Refused) and error.reason in DENIALS:
+        def checked(outcome: Answer | RequestFailure) -> None:
+            error = outcome if isinstance(outcome, RequestFailure) else outcome.result
+            if isinstance(error, RequestFailure | Refused) and error.reason in DENIALS:
                 self._checks.command_refused(asking, command, error.reason)
             elif isinstance(outcome, Answer):
                 self._count("commands_allowed")
@@ -108,7 +108,7 @@ class AccessFrontend:
         services = served.services
         if isinstance(command, EtcdCommand):
             retries, deadline = application(node).retries, context.deadline(services.limits)
-            Submission(services.gatekeeper, retries, context, command, deadline, checked)
+            Submission(services.access_controller, retries, context, command, deadline, checked)
         else:
             services.gateway.submit(context, command, checked)
 
@@ -129,7 +129,7 @@ class AccessFrontend:
             news, ended = waiter.take(), waiter.ended
             if waiter.is_closed:
                 return
-            if isinstance(ended, Denied) and ended.reason in DENIALS:
+            if isinstance(ended, RequestFailure) and ended.reason in DENIALS:
                 if waiter.standing is None:
                     self._checks.command_refused(asking, command, ended.reason)
                 else:

@@ -40,7 +40,7 @@ from kvraft.core.results import CasResult, Refused, Result
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.replica.batcher import AppliedBatch
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Environment, OwnCommand, Replica
 from kvraft_chaos.simulation.applied_log import HASH_EVERY, AppliedLog
 
@@ -553,7 +553,7 @@ class Store(Replica):
             expect = Expect(absent=True) if old is None else Expect(value=old.encode())
             asked = CompareAndSet(key, value, expect)
 
-        def settled(outcome: Answer | Denied) -> None:
+        def settled(outcome: Answer | RequestFailure) -> None:
             done(_outcome(outcome))
 
         is_closed = self.machine.access.mode is Mode.ON
@@ -562,7 +562,7 @@ class Store(Replica):
     def barrier(self, done: BarrierDone) -> None:
         """Request a read barrier, as the server does before it serves a linearizable read."""
 
-        def settled(denied: Denied | None) -> None:
+        def settled(denied: RequestFailure | None) -> None:
             done(None if denied is None else Failure.NO_QUORUM)
 
         self.read_barrier(self.now() + PATIENCE, settled)
@@ -572,8 +572,8 @@ class Store(Replica):
         self.take_snapshot(self.now() + PATIENCE, lambda _: None)
 
 
-def _outcome(outcome: Answer | Denied) -> Applied | Failure:
-    if isinstance(outcome, Denied):
+def _outcome(outcome: Answer | RequestFailure) -> Applied | Failure:
+    if isinstance(outcome, RequestFailure):
         unknown = outcome.outcome is Outcome.UNKNOWN
         return Failure.LEADERSHIP_LOST if unknown else Failure.NO_QUORUM
     if isinstance(outcome.result, Refused):

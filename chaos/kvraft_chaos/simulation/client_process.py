@@ -10,7 +10,7 @@ from kvraft.core.commands import Outcome as StoreOutcome
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Result
 from kvraft.replica.interface import StateHash
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import Store
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.node import Process, SimulatedNode
@@ -334,7 +334,7 @@ class Failed:
     outcome: Outcome
 
 
-CallResult = Reply[T] | Denied
+CallResult = Reply[T] | RequestFailure
 
 
 @dataclass(slots=True)
@@ -500,7 +500,7 @@ def _tell_status(node: SimulatedNode, deadline: float, done: Answering[Reply[Sta
 # be slower, because Python evaluates their annotations on every call of the outer function.
 
 _Answer = Callable[
-    [SimulatedNode, Store, Answering[CallResult[MutationResult]], Answer | Denied], None
+    [SimulatedNode, Store, Answering[CallResult[MutationResult]], Answer | RequestFailure], None
 ]
 
 
@@ -524,9 +524,9 @@ def _mutated(
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[MutationResult]],
-    outcome: Answer | Denied,
+    outcome: Answer | RequestFailure,
 ) -> None:
-    if isinstance(outcome, Denied):
+    if isinstance(outcome, RequestFailure):
         done(outcome)
     else:
         told = MutationResult(outcome.result, outcome.revision)
@@ -544,11 +544,11 @@ def _identified(
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[MutationResult]],
-    outcome: Answer | Denied,
+    outcome: Answer | RequestFailure,
 ) -> None:
     refused = outcome.result if isinstance(outcome, Answer) else None
     if isinstance(refused, Refused) and refused.reason in _OF_THE_COPY:
-        done(Denied(refused.reason, _OF_THE_COPY[refused.reason], refused.message))
+        done(RequestFailure(refused.reason, _OF_THE_COPY[refused.reason], refused.message))
     else:
         _mutated(node, store, done, outcome)
 
@@ -575,7 +575,7 @@ def _viewed(
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[T]],
-    denied: Denied | None,
+    denied: RequestFailure | None,
 ) -> None:
     if denied is not None:
         done(denied)
@@ -590,8 +590,8 @@ def hash_state(
     """Ask one node to collect every node's state hash, all computed at the same log index."""
     store = application(node)
 
-    def settled(told: list[StateHash] | Denied) -> None:
-        if isinstance(told, Denied):
+    def settled(told: list[StateHash] | RequestFailure) -> None:
+        if isinstance(told, RequestFailure):
             done(told)
         else:
             done(Reply(told, node.name, store.term, store.machine.index))
@@ -615,7 +615,7 @@ Raft.
 """
 
 
-def failure_of(told: Denied | NoAnswer, address: str) -> Failure:
+def failure_of(told: RequestFailure | NoAnswer, address: str) -> Failure:
     if isinstance(told, NoAnswer):
         return Failure(told.code, "no answer", address, sent=True)
     reason = _LOST_IN_TIME.get((told.reason, told.outcome), told.reason.value)

@@ -19,7 +19,7 @@ from kvraft.core.access_commands import (
 from kvraft.core.results import Refused
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import open_contents, restore
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.storage.directory import DataDirectory
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.applied_log import AppliedEntry
@@ -53,7 +53,7 @@ def apply(world: World, checks: ServingChecks, command: c.Command) -> None:
 
     After an attempt with an unknown outcome, the store may refuse the command as a duplicate.
     """
-    told: list[Answer | Denied] = []
+    told: list[Answer | RequestFailure] = []
     failed: list[c.Outcome] = []
 
     def is_applied() -> bool:

@@ -9,7 +9,7 @@ from typing import Final
 from kvraft.core.commands import LeaseKeepAlive, Mutation, SessionOpen
 from kvraft.core.etcd_commands import EtcdRange
 from kvraft.core.results import LeaseResult
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.model.locks import CHOSEN_IDS
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import Answering
@@ -94,9 +94,9 @@ class EtcdClients(Clients):
         deadline: float,
         respond: Answering[object],
     ) -> None:
-        outcomes: list[Answer | Denied] = []
+        outcomes: list[Answer | RequestFailure] = []
 
-        def done(outcome: Answer | Denied) -> None:
+        def done(outcome: Answer | RequestFailure) -> None:
             outcomes.append(outcome)
             if isinstance(outcome, Answer):
                 self.tally.done += 1

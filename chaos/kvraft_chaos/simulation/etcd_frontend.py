@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 from kvraft.core.commands import Command, LeaseKeepAlive, Mutation, Outcome, Reason, version_of
 from kvraft.core.etcd_commands import EtcdPut, EtcdRange, EtcdWrite
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 from kvraft.core.results import EtcdResult, Refused, Replayed, Result
 from kvraft.core.versions import FIRST_VERSION
-from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.retries import Cancellable
 from kvraft_chaos.model.etcd import Readable, selected
 from kvraft_chaos.model.state import EtcdStep
@@ -110,7 +110,7 @@ class EtcdFrontend:
         mutation: Mutation,
         asked: int,
         done: Done,
-        outcome: Answer | Denied,
+        outcome: Answer | RequestFailure,
     ) -> None:
         if isinstance(outcome, Answer):
             self._check_answer(node, mutation, asked, outcome)
@@ -177,7 +177,7 @@ class EtcdFrontend:
         query: EtcdRange,
         asked: int,
         done: BarrierDone,
-        denied: Denied | None,
+        denied: RequestFailure | None,
     ) -> None:
         done(denied)
         if denied is not None:
@@ -192,7 +192,7 @@ class EtcdFrontend:
             self._report("wrong-refusal", f"{detail}, the model {expected}")
         elif refused is None:
             entries = selected(query, self._model.entries_at(revision))
-            self._continue(node, CheckedRead(query, Moment(revision), entries, self._report))
+            self._continue(node, CheckedRead(query, HistoryPoint(revision), entries, self._report))
 
     def _continue(self, node: SimulatedNode, read: CheckedRead) -> None:
         if read.step(application(node).machine, self._chance.below(6)):

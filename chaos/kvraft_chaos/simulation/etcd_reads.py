@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from kvraft.core import etcd_reads
 from kvraft.core.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
 from kvraft.core.etcd_reads import RangeRead, Row
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import EtcdResult, KeyValue
 from kvraft_chaos.model.state import EtcdStep
@@ -19,7 +19,7 @@ class CheckedRead:
     """A range read in progress, with the entries that the model expects it to return."""
 
     query: EtcdRange
-    moment: Moment
+    moment: HistoryPoint
     expected: Sequence[KeyValue]
     report: Report
     _read: RangeRead = field(init=False)

@@ -23,7 +23,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.results import AcquireResult, GuardResult, LeaseResult, LockRequestState, Refused
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.client_process import (
     Answered,
     Answering,
@@ -124,10 +124,10 @@ class ServedAcquisition:
         if asked == self._asked:
             self.close()
 
-    def _answer(self, said: News | Denied) -> None:
+    def _answer(self, said: News | RequestFailure) -> None:
         done, self._done = self._done, None
         assert done is not None
-        if isinstance(said, Denied):
+        if isinstance(said, RequestFailure):
             done(said)
         else:
             done(Reply(said, self._node.name, self._store.term, self._store.machine.index))
@@ -145,7 +145,7 @@ def _acquire(
     before = store.served.get(name)
     served = ServedAcquisition(node, name)
     waiter = store.locks.acquire(command, deadline, served.on_news)
-    if isinstance(waiter, Denied):
+    if isinstance(waiter, RequestFailure):
         done(waiter)
         return
     served.waiter = waiter
@@ -167,7 +167,7 @@ def _follow(
     if isinstance(served, ServedAcquisition):
         served.next(deadline, done)
     else:
-        done(Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "the stream is broken"))
+        done(RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "the stream is broken"))
 
 
 def hanging_up(command: Acquire) -> Serve[CallResult[News]]:

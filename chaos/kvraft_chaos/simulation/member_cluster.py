@@ -9,7 +9,7 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.core.commands import Bootstrap, Configure, Member, MemberDisk, members_in
 from kvraft.core.members import voters, with_learners, without
 from kvraft.core.results import Refused
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.storage.directory import identity_of
 from kvraft.storage.errors import StorageError
 from kvraft.storage.node_metadata import read_metadata
@@ -193,11 +193,11 @@ class Cluster:
         self.dead.discard(name)
         return node.addresses.own
 
-    def ask(self, at: str, change: Change) -> list[Answer | Denied | Refused]:
+    def ask(self, at: str, change: Change) -> list[Answer | RequestFailure | Refused]:
         """Send one membership change request to a node. Return an empty list, to which the outcome
         is appended when the request completes.
         """
-        node, outcomes = self.world[at], list[Answer | Denied | Refused]()
+        node, outcomes = self.world[at], list[Answer | RequestFailure | Refused]()
 
         def submit() -> None:
             store = application(node)
@@ -211,12 +211,12 @@ class Cluster:
         node.post(submit)
         return outcomes
 
-    def add(self, at: str, *names: str) -> list[Answer | Denied | Refused]:
+    def add(self, at: str, *names: str) -> list[Answer | RequestFailure | Refused]:
         """Ask node `at` to add the named machines as learners."""
         addresses = {name: self.world[name].addresses.own for name in names}
         return self.ask(at, partial(with_learners, addresses=addresses))
 
-    def remove(self, at: str, name: str) -> list[Answer | Denied | Refused]:
+    def remove(self, at: str, name: str) -> list[Answer | RequestFailure | Refused]:
         """Ask node `at` to remove a member, even if only one voter would remain."""
         return self.ask(at, partial(without, name=name, allow_single=True))
 

@@ -13,7 +13,7 @@ from typing import Final
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.core.commands import Outcome
 from kvraft.core.results import Refused
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.availability import AvailabilityCheck
 from kvraft_chaos.simulation.chance import SHARES, Chance
@@ -38,12 +38,13 @@ class Request:
 
     until: float
     """The time after which the operator assumes that a request with an unknown outcome failed."""
-    outcomes: Sequence[Answer | Denied | Refused]
+    outcomes: Sequence[Answer | RequestFailure | Refused]
 
     def is_open(self, now: float) -> bool:
         """Return whether the request may still change the membership."""
         is_known = any(
-            not isinstance(it, Denied) or it.outcome is not Outcome.UNKNOWN for it in self.outcomes
+            not isinstance(it, RequestFailure) or it.outcome is not Outcome.UNKNOWN
+            for it in self.outcomes
         )
         return now <= self.until and not is_known
 

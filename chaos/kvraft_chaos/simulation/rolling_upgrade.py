@@ -9,7 +9,7 @@ from functools import partial
 from kvraft.core.commands import Limit, Outcome, Reason, SetLimits
 from kvraft.core.results import Refused
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
@@ -99,7 +99,7 @@ class RollingUpgrade:
         command = SetLimits((Limit("leases", chance.pick((20_000, 30_000))),))
         node.post(lambda: store.submit(command, store.now() + PAUSE, self._answered))
 
-    def _answered(self, outcome: Answer | Denied) -> None:
+    def _answered(self, outcome: Answer | RequestFailure) -> None:
         if isinstance(outcome, Answer):
             self.changed += not isinstance(outcome.result, Refused)
         elif (

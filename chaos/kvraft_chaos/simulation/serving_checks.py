@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kvraft.api.access.gatekeeper import STALE_RIGHTS_MS
+from kvraft.api.access.controller import STALE_RIGHTS_MS
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.services import EtcdServices

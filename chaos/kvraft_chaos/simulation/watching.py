@@ -7,7 +7,7 @@ from functools import partial
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.history import Event, Revision
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
 from kvraft_chaos.simulation.application import Bounds, Store
 from kvraft_chaos.simulation.client_process import (
@@ -109,7 +109,11 @@ def _open(
     if asking.start is None:
         store.read_barrier(deadline, partial(_begin, asking, node, store, done))
     elif not store.machine.cluster_id:
-        done(Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no member yet", retry_after_ms=100))
+        done(
+            RequestFailure(
+                Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no member yet", retry_after_ms=100
+            )
+        )
     else:
         _begin(asking, node, store, done, None)
 
@@ -119,14 +123,14 @@ def _begin(
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[WatchEnd | None]],
-    denied: Denied | None,
+    denied: RequestFailure | None,
 ) -> None:
     if denied is not None:
         done(denied)
         return
     served = ServedWatch(node, asking)
     outcome = store.watches.open(asking.spec, asking.start, PROGRESS_MS, served.on_news)
-    if isinstance(outcome, Denied):
+    if isinstance(outcome, RequestFailure):
         done(outcome)
         return
     ended: WatchEnd | None = None
@@ -157,7 +161,7 @@ def _follow(
     if isinstance(served, ServedWatch) and served.number == number:
         served.next(deadline, done)
     else:
-        done(Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "the stream is broken"))
+        done(RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "the stream is broken"))
 
 
 # -- Checking watch events against the log

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from enum import StrEnum
 from typing import Final, Protocol, get_args
 
-from kvraft.api.access.refusals import Refusal
+from kvraft.api.access.refusals import DeniedRequest
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.core.access_commands import (
@@ -44,7 +44,7 @@ from kvraft.core.etcd_commands import Compact
 from kvraft.core.limits import GRANTS_PER_ROLE
 from kvraft.core.results import AccessResult, Refused, Replayed, TokenResult
 from kvraft.core.rights import UNRANGED, Rights, described
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
 Fields = Mapping[str, str | int | Sequence[str]]
 Value = str | bytes | int | Sequence[str] | None
@@ -122,7 +122,7 @@ class Audit:
                 fields[name] = [_text(each) for each in value[:GRANTS_PER_ROLE]]
         self._sink.put(fields, is_frequent=is_frequent)
 
-    def on_refusal(self, refusal: Refusal) -> None:
+    def on_refusal(self, refusal: DeniedRequest) -> None:
         missing = refusal.missing
         self.record(
             Event.REFUSAL,
@@ -188,7 +188,7 @@ class Audit:
         )
         details = _details(command) | more
 
-        def on_outcome(outcome: Answer | Denied) -> None:
+        def on_outcome(outcome: Answer | RequestFailure) -> None:
             if isinstance(outcome, Answer):
                 stored = outcome.result if isinstance(outcome.result, Replayed) else None
                 result = outcome.result if stored is None else stored.result

@@ -15,7 +15,7 @@ LISTED_PER_USER: Final = 100
 REASONS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 
-class Refusal(NamedTuple):
+class DeniedRequest(NamedTuple):
     """A request that this node has received and refused, or would have refused."""
 
     user: str
@@ -36,7 +36,7 @@ class Refusal(NamedTuple):
 
 @dataclass(slots=True)
 class ListedRefusal:
-    latest: Refusal
+    latest: DeniedRequest
     count: int = 0
 
 
@@ -46,7 +46,7 @@ class Refusals:
     def __init__(self, mode_index: Callable[[], int]) -> None:
         """`mode_index` returns the log index at which the access mode last changed."""
         self._mode_index, self._listed_since = mode_index, mode_index()
-        self.listeners: list[Callable[[Refusal], None]] = []
+        self.listeners: list[Callable[[DeniedRequest], None]] = []
         """Functions that are called with each refusal, such as the audit log's."""
         self.totals = Counter({(reason, dry): 0 for reason in REASONS for dry in (False, True)})
         """The number of refusals since the node started, by reason and `is_dry_run`."""
@@ -54,7 +54,7 @@ class Refusals:
         self._per_user: Counter[str] = Counter()
         self._dropped = 0
 
-    def add(self, refusal: Refusal) -> None:
+    def add(self, refusal: DeniedRequest) -> None:
         # The use of another user's session is refused as SESSION_EXPIRED.
         reason = refusal.reason if refusal.reason in REASONS else Reason.PERMISSION_DENIED
         self.totals[reason, refusal.is_dry_run] += 1
@@ -69,7 +69,7 @@ class Refusals:
         self._follow_mode()
         return sorted(self._listed.values(), key=lambda each: -each.count), self._dropped
 
-    def _list(self, refusal: Refusal) -> None:
+    def _list(self, refusal: DeniedRequest) -> None:
         self._follow_mode()
         # Only its host tells one client without a user from another.
         client = refusal.user or f"\0{refusal.address.rpartition(':')[0]}"

@@ -9,7 +9,7 @@ from kvraft.api.common.needs import ADMIN
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.credentials import ABSENT as ABSENT  # noqa: PLC0414 - for the frontends
 from kvraft.replica.credentials import Credential as Credential  # noqa: PLC0414
-from kvraft.replica.credentials import Need
+from kvraft.replica.credentials import Requirement
 
 FENCE_KEY: Final = "kvraft-fence"
 """The metadata key for fencing tokens. A method that does not declare the key rejects it."""
@@ -32,7 +32,7 @@ class RequestContext(NamedTuple):
     """The client's token, or else its certificate. The gateway judges it at each operation."""
     method: str = ""
     """The name of the method for the list of refusals, such as "KVService/Put"."""
-    need: Need = ADMIN
+    need: Requirement = ADMIN
     """What a read needs unless it states a need of its own; see `kvraft.api.common.needs`."""
 
     def deadline(self, limits: ServiceLimits) -> float:

@@ -12,7 +12,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import Malformed, Refused
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2
 
 DOMAIN: Final = "kvraft"
@@ -177,7 +177,7 @@ def wording_of(error: CallError) -> Wording:
     return Wording(STATUS[error.reason], error.message)
 
 
-def denied_error(denied: Denied) -> CallError:
+def failure_error(denied: RequestFailure) -> CallError:
     """Return the error for a request that the replica rejected or could not complete."""
     return CallError(
         denied.reason,

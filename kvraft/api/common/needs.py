@@ -11,7 +11,7 @@ from typing import Final
 from kvraft.core.access_commands import Grant, Mode, Verb
 from kvraft.core.machine import StateMachine
 from kvraft.core.rights import Rights
-from kvraft.replica.credentials import Check, Need, all_of
+from kvraft.replica.credentials import Check, Requirement, all_of
 
 
 def _any_user(_machine: StateMachine, _rights: Rights) -> None:
@@ -19,7 +19,7 @@ def _any_user(_machine: StateMachine, _rights: Rights) -> None:
 
 
 def _public(_machine: StateMachine, _rights: Rights) -> None:
-    """Allow everybody. The gatekeeper does not even look at the credential."""
+    """Allow everybody. The node does not even look at the credential."""
 
 
 ADMIN: Final = Grant(Verb.ADMIN)
@@ -86,7 +86,7 @@ class Visibility:
         return is_own or not self.hides(Verb.READ)
 
 
-_ROWS: Final[Mapping[str, Mapping[str, Need | None]]] = {
+_ROWS: Final[Mapping[str, Mapping[str, Requirement | None]]] = {
     "kvraft.v1.KVService": {"Pipeline": PER_REQUEST},
     "kvraft.v1.LeaseService": {"KeepAlive": PER_REQUEST},
     "kvraft.v1.LockService": {"Acquire": PER_REQUEST},

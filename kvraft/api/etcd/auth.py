@@ -46,10 +46,10 @@ from kvraft.core.access_commands import (
 from kvraft.core.commands import Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import AccessResult
-from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.core.rights import AccessDenial, Rights, lacks
 from kvraft.core.versions import LIFE_CYCLES_SINCE
 from kvraft.etcd import auth_pb2 as pb
-from kvraft.replica.credentials import Need
+from kvraft.replica.credentials import Requirement
 
 FIRST_REPORTS_S: Final = 4.0
 """Time for which `AuthEnable` waits for the members' reports, which they send once a second."""
@@ -78,7 +78,7 @@ class AuthService:
         self._headers.fill(response.header, self._gateway.revision)
         return response
 
-    async def _access(self, context: RequestContext, need: Need | None = None) -> Access:
+    async def _access(self, context: RequestContext, need: Requirement | None = None) -> Access:
         return await self._gateway.view(context, lambda state: state.access, need=need)
 
     async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
@@ -90,7 +90,7 @@ class AuthService:
 
         A new cluster starts at an old version, but upgrades while the command waits.
         """
-        node = self._gateway.gatekeeper.node
+        node = self._gateway.access_controller.node
         version = await self._gateway.view(context, lambda state: state.version)
         return version >= LIFE_CYCLES_SINCE or node.upgrades_soon()
 
@@ -148,7 +148,7 @@ class AuthService:
         except CallError as error:
             if error.reason is not Reason.UNAUTHENTICATED:
                 raise
-            is_on = gateway.gatekeeper.mode is Mode.ON
+            is_on = gateway.access_controller.mode is Mode.ON
             raise EtcdError(LOGIN_FAILED if is_on else NOT_ENABLED, error.reason) from None
         return self._with_header(pb.AuthenticateResponse(token=token))
 
@@ -211,7 +211,7 @@ class AuthService:
     async def UserGet(self, request: pb.AuthUserGetRequest, context: RequestContext) -> Any:
         """Return a user's roles, to an administrator or to that user."""
 
-        def need(_machine: StateMachine, rights: Rights) -> Denial | None:
+        def need(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
             return None if rights.is_admin or rights.user == request.name else lacks(rights, ADMIN)
 
         access = await self._access(context, need)
@@ -267,7 +267,7 @@ class AuthService:
         A built-in role exists here only while a user has it, so that a script can add its own.
         """
 
-        def need(machine: StateMachine, rights: Rights) -> Denial | None:
+        def need(machine: StateMachine, rights: Rights) -> AccessDenial | None:
             access = machine.access
             if rights.is_admin or _found(access, request.role) in access.users[rights.user].roles:
                 return None

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.access.gatekeeper import Gatekeeper
+from kvraft.api.access.controller import AccessController
 from kvraft.api.common.context import FENCE_KEY, RequestContext
 from kvraft.api.common.errors import CallError, invalid, require
 from kvraft.api.common.limits import ServiceLimits
@@ -21,8 +21,8 @@ from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Requ
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.validation import fences_refusal, shown
-from kvraft.replica.credentials import Need, all_of
-from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.credentials import Requirement, all_of
+from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
@@ -45,14 +45,14 @@ class EtcdGateway(Gateway):
 
     def __init__(
         self,
-        gatekeeper: Gatekeeper,
+        access_controller: AccessController,
         limits: ServiceLimits,
         requests: RequestLimits,
         *,
         takes_fences: bool,
     ) -> None:
-        super().__init__(gatekeeper.node, limits, gatekeeper)
-        self._attempts = self._retries = gatekeeper.node.retries
+        super().__init__(access_controller.node, limits, access_controller)
+        self._attempts = self._retries = access_controller.node.retries
         self._requests, self._takes_fences = requests, takes_fences
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
@@ -68,7 +68,7 @@ class EtcdGateway(Gateway):
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
-        need: Need | None = None,
+        need: Requirement | None = None,
     ) -> None:
         """Start a read. A read with fences is linearizable, because a lagging node may not know yet
         that a lock has a new holder.
@@ -103,7 +103,7 @@ class EtcdGateway(Gateway):
 
     def stop(self, reason: CallError) -> None:
         """Fail the calls that still wait for a leader, because the node is about to exit."""
-        self._retries.stop(Denied(reason.reason, reason.outcome, reason.fact))
+        self._retries.stop(RequestFailure(reason.reason, reason.outcome, reason.fact))
 
     def _admit(self, context: RequestContext) -> tuple[Fence, ...]:
         """Return a call's fencing tokens; raise CallError if its metadata forbids the call."""
@@ -133,11 +133,11 @@ class EtcdGateway(Gateway):
     def _fenced_state(  # noqa: PLR0917 - `read` binds all but the last
         self,
         context: RequestContext,
-        need: Need,
+        need: Requirement,
         options: ReadOptions,
         fences: tuple[Fence, ...],
         confirmed: GetState,
-        own_need: Need | None = None,
+        own_need: Requirement | None = None,
     ) -> StateMachine:
         machine = confirmed()
         for fence in fences:

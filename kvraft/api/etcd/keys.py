@@ -50,8 +50,8 @@ from kvraft.core.etcd_validation import etcd_refusal
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import EtcdResult, Refused
 from kvraft.etcd import kv_pb2
-from kvraft.replica.credentials import Need
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.credentials import Requirement
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 _SORTED_STREAM: Final = Wording(
     StatusCode.UNIMPLEMENTED, "RangeStream does not support custom sort orders", has_details=False
@@ -110,7 +110,7 @@ class KeyValueService:
             add_rows(response.kvs.add, ((key, found[1:6]),))
 
     def _sliced_read(
-        self, build: Callable[[Workspace], Building], options: ReadOptions, need: Need
+        self, build: Callable[[Workspace], Building], options: ReadOptions, need: Requirement
     ) -> ReadCall[Any]:
         return ReadCall(
             lambda _response, _machine: SlicedResponse(build, self._max_bytes), options, need
@@ -167,15 +167,17 @@ class KeyValueService:
         """Refuse reads below a revision from now on. `physical` has nothing to wait for."""
         return CommandCall(Compact(request.revision), self._write_compacted)
 
-    def _write_compacted(self, response: Any, answer: Answer | Denied) -> LongResponse:
+    def _write_compacted(self, response: Any, answer: Answer | RequestFailure) -> LongResponse:
         """Answer once this node has applied the compaction, which no revision would show."""
         self._write_header(response, answer)
         return ResponseAfterWrite(lambda _: _built(response), self._max_bytes, LINEARIZABLE)
 
-    def _write_header(self, response: Any, answer: Answer | Denied) -> None:
+    def _write_header(self, response: Any, answer: Answer | RequestFailure) -> None:
         self._fill(response.header, result_of(answer, EtcdResult).revision)
 
-    def _write_deleted(self, response: kv_pb2.DeleteRangeResponse, answer: Answer | Denied) -> None:
+    def _write_deleted(
+        self, response: kv_pb2.DeleteRangeResponse, answer: Answer | RequestFailure
+    ) -> None:
         result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)
         response.deleted = result.changed
@@ -185,7 +187,7 @@ class KeyValueService:
         command: EtcdPut | EtcdDelete,
         build: Callable[..., Building],
         response: Any,
-        answer: Answer | Denied,
+        answer: Answer | RequestFailure,
     ) -> LongResponse | None:
         result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)
@@ -223,7 +225,7 @@ class KeyValueService:
         request: kv_pb2.TxnRequest,
         command: EtcdTxn,
         response: kv_pb2.TxnResponse,
-        answer: Answer | Denied,
+        answer: Answer | RequestFailure,
     ) -> LongResponse | None:
         result = result_of(answer, EtcdResult)
         self._fill(response.header, result.revision)

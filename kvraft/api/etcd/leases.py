@@ -33,10 +33,10 @@ from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import ETCD_TTL_MAX_MS
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseDescription, LeaseResult, RevokeResult
-from kvraft.core.rights import Denial, Rights
+from kvraft.core.rights import AccessDenial, Rights
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 TTL_MIN_S: Final = 2
 """A shorter TTL is raised to this one, as in etcd with its default election timeout."""
@@ -74,7 +74,9 @@ class LeaseService:
         """Renew a lease. If the lease does not exist, the response has the TTL 0."""
         lease_id = request.ID
 
-        def write(response: lease_pb2.LeaseKeepAliveResponse, answer: Answer | Denied) -> None:
+        def write(
+            response: lease_pb2.LeaseKeepAliveResponse, answer: Answer | RequestFailure
+        ) -> None:
             response.ID = lease_id
             if isinstance(answer, Answer) and (lease_id <= 0 or is_gone(answer.result)):
                 self._headers.fill(response.header, answer.revision)
@@ -111,7 +113,7 @@ class LeaseService:
         deadlines: dict[int, int] = {}
         after, size = 0, self._calls.limits.lease_page
 
-        def need(machine: StateMachine, rights: Rights) -> Denial | None:
+        def need(machine: StateMachine, rights: Rights) -> AccessDenial | None:
             """Check the next page, and shorten it to bound the number of keys in one step."""
             nonlocal size
             if sees_all_keys(rights):
@@ -139,16 +141,20 @@ class LeaseService:
 
         return SlicedRead(write, LINEARIZABLE, need)
 
-    def _write_grant(self, response: lease_pb2.LeaseGrantResponse, answer: Answer | Denied) -> None:
+    def _write_grant(
+        self, response: lease_pb2.LeaseGrantResponse, answer: Answer | RequestFailure
+    ) -> None:
         lease = self._result_of(response.header, answer, LeaseResult)
         response.ID, response.TTL = lease.lease_id, _seconds(lease.ttl_ms)
 
     def _write_revoke(
-        self, response: lease_pb2.LeaseRevokeResponse, answer: Answer | Denied
+        self, response: lease_pb2.LeaseRevokeResponse, answer: Answer | RequestFailure
     ) -> None:
         self._result_of(response.header, answer, RevokeResult)
 
-    def _result_of(self, header: ResponseHeader, answer: Answer | Denied, kind: type[R]) -> R:
+    def _result_of(
+        self, header: ResponseHeader, answer: Answer | RequestFailure, kind: type[R]
+    ) -> R:
         """Return a command's result and fill the response header. Raise CallError on failure."""
         if isinstance(answer, Answer):
             self._headers.fill(header, answer.revision)

@@ -17,7 +17,7 @@ from kvraft.api.execution.calls import Calls, Send, granted
 from kvraft.api.native.backups import Backups
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.etcd_reads import RangeRead
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import voters
 from kvraft.etcd import maintenance_pb2
@@ -113,7 +113,7 @@ class MaintenanceService:
         await self._gateway.catch_up(context)
         revision = request.revision if request.revision > 0 else self._gateway.revision
         floor = await self._gateway.view(context, partial(_floor_below, revision), LOCAL)
-        checksum = await self._checksum(context, RangeRead(b"\0", b"\0", Moment(revision)))
+        checksum = await self._checksum(context, RangeRead(b"\0", b"\0", HistoryPoint(revision)))
         response = maintenance_pb2.HashKVResponse(
             hash=checksum, compact_revision=floor, hash_revision=revision
         )
@@ -170,7 +170,7 @@ class MaintenanceService:
             raise EtcdError(BAD_TRANSFEREE)
         if name != node.name:
             deadline = context.deadline(self._calls.limits)
-            with self._gateway.gatekeeper.audited(context, "TransferLeadership", to=name):
+            with self._gateway.access_controller.audited(context, "TransferLeadership", to=name):
                 await granted(partial(node.transfer_leadership, name, deadline))
         return maintenance_pb2.MoveLeaderResponse()
 

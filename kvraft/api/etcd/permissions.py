@@ -8,7 +8,7 @@ from kvraft.core.commands import Reason
 from kvraft.core.etcd_commands import EtcdRange, EtcdTxn, bounds
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
-from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.core.rights import AccessDenial, Rights, lacks
 from kvraft.etcd.permission_pb2 import Permission
 
 _ALL: Final = b"\0"
@@ -48,7 +48,7 @@ def permissions_of(grants: Iterable[Grant]) -> list[Permission]:
     ]
 
 
-def txn_denial(txn: EtcdTxn, _machine: StateMachine, rights: Rights) -> Denial | None:
+def txn_denial(txn: EtcdTxn, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
     """Check a transaction without writes: both of its branches, at every depth."""
     needs = (Grant(Verb.READ, *each) for each in _ranges_of(txn))
     return next((lacks(rights, each) for each in needs if not rights.allows(*each)), None)
@@ -64,13 +64,13 @@ def _ranges_of(txn: EtcdTxn) -> Iterator[tuple[bytes, bytes | None]]:
             yield bounds(operation.key, operation.range_end)
 
 
-def lease_denial(lease_id: int, machine: StateMachine, rights: Rights) -> Denial | None:
+def lease_denial(lease_id: int, machine: StateMachine, rights: Rights) -> AccessDenial | None:
     """Check that the caller may see the names of all keys of a lease. The error names no key."""
     lease = None if sees_all_keys(rights) else machine.describe_lease(lease_id)
     if lease is None or all(map(rights.sees_key, lease.keys)):
         return None
     text = f"permission denied: a lease has keys that user {rights.user!r} may not read"
-    return Denial(Refused(Reason.PERMISSION_DENIED, text))
+    return AccessDenial(Refused(Reason.PERMISSION_DENIED, text))
 
 
 def sees_all_keys(rights: Rights) -> bool:

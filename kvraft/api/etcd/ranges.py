@@ -14,7 +14,7 @@ from kvraft.api.etcd.errors import EtcdError, etcd_wording
 from kvraft.api.etcd.slices import SORTED_ROW_BYTES, Building, HistoryLostError, Workspace
 from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.core.etcd_reads import RangeRead, Row
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 from kvraft.core.machine import StateMachine
 from kvraft.etcd import kv_pb2
 
@@ -57,12 +57,12 @@ def is_in_key_order(request: _Range) -> bool:
     return request.sort_target == _Range.KEY and request.sort_order != _Range.DESCEND
 
 
-def moment_of(request: _Range, machine: StateMachine) -> Moment:
+def moment_of(request: _Range, machine: StateMachine) -> HistoryPoint:
     """Return the state that a range outside a transaction reads, or raise CallError."""
     if request.revision <= 0:
-        return Moment(machine.revision)
+        return HistoryPoint(machine.revision)
     require(machine.refuse_revision(request.revision))
-    return Moment(request.revision)
+    return HistoryPoint(request.revision)
 
 
 # -- Selecting and sorting keys
@@ -81,7 +81,7 @@ def in_batches(rows: list[Row]) -> Iterator[list[Row]]:
 class Selection:
     """The keys that a range request selects, in the requested order."""
 
-    def __init__(self, space: Workspace, request: _Range, moment: Moment) -> None:
+    def __init__(self, space: Workspace, request: _Range, moment: HistoryPoint) -> None:
         self._space, self._request = space, request
         self._read = RangeRead(request.key, request.range_end, moment)
         self._left = request.limit if request.limit > 0 else sys.maxsize
@@ -208,7 +208,7 @@ def add_rows(add: Callable[[], Any], rows: Sequence[Row], *, with_values: bool =
 
 
 def build_range(
-    space: Workspace, request: _Range, moment: Moment, response: kv_pb2.RangeResponse
+    space: Workspace, request: _Range, moment: HistoryPoint, response: kv_pb2.RangeResponse
 ) -> Building:
     """Answer a range request. `response` holds the header.
 

@@ -2,17 +2,17 @@
 
 from typing import TypeVar
 
-from kvraft.api.common.errors import denied_error, refused_error
+from kvraft.api.common.errors import failure_error, refused_error
 from kvraft.core.results import Refused, Replayed, Result
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 R = TypeVar("R", bound=Result)
 
 
-def result_of(answer: Answer | Denied, kind: type[R]) -> R:
+def result_of(answer: Answer | RequestFailure, kind: type[R]) -> R:
     """Return a command's result, which a retry gets unchanged. Raise CallError on failure."""
-    if isinstance(answer, Denied):
-        raise denied_error(answer)
+    if isinstance(answer, RequestFailure):
+        raise failure_error(answer)
     result = answer.result.result if isinstance(answer.result, Replayed) else answer.result
     if isinstance(result, Refused):
         raise refused_error(result)

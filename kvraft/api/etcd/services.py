@@ -41,7 +41,7 @@ class EtcdServices:
     ) -> None:
         self._services = services
         limits, requests = services.limits, services.calls.requests
-        keeper = services.gatekeeper
+        keeper = services.access_controller
         self._gateway = EtcdGateway(keeper, limits, requests, takes_fences=True)
         self._unfenced = EtcdGateway(keeper, limits, requests, takes_fences=False)
         calls = Calls(self._gateway, requests, limits, services.buffers)

@@ -160,7 +160,7 @@ class WatchStream:
     async def _open(self, watch_id: int, spec: WatchSpec, start: int) -> Watcher:
         gateway, progress_ms = self._gateway, self._calls.limits.etcd_progress_ms
         if start < gateway.oldest_etcd_watch:
-            await gateway.gatekeeper.require(self._context, spec.need())
+            await gateway.access_controller.require(self._context, spec.need())
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, "the start is compacted")
         notify = partial(self._on_news, watch_id)
         return await gateway.watch(

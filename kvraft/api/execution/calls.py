@@ -7,7 +7,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, denied_error, refused_error
+from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.needs import ADMIN
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
@@ -19,9 +19,9 @@ from kvraft.core.layouts import value
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Replayed, Result
-from kvraft.replica.credentials import Need
+from kvraft.replica.credentials import Requirement
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
 R = TypeVar("R", bound=Result)
@@ -39,7 +39,7 @@ class CommandCall(Generic[Into]):
     """An API call that submits a command to the Raft log. `write` builds the response."""
 
     command: Command
-    write: Callable[[Into, Answer | Denied], LongResponse | None]
+    write: Callable[[Into, Answer | RequestFailure], LongResponse | None]
 
 
 @value
@@ -60,7 +60,7 @@ class ReadCall(Generic[Into]):
 
     write: Callable[[Into, StateMachine], LongResponse | None]
     options: ReadOptions = LINEARIZABLE
-    need: Need = ADMIN
+    need: Requirement = ADMIN
     """What the caller needs in the state that `write` gets."""
 
 
@@ -74,7 +74,7 @@ class SlicedRead(Generic[Into]):
 
     write: Callable[[Into, StateMachine], bool]
     options: ReadOptions
-    need: Need = ADMIN
+    need: Requirement = ADMIN
 
 
 UnaryCall = CommandCall[Into] | ReadCall[Into] | SlicedRead[Into]
@@ -100,11 +100,11 @@ def _settle(future: "asyncio.Future[T]", outcome: T) -> None:
         future.set_result(outcome)
 
 
-async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
+async def granted(start: Callable[[Callable[[T | RequestFailure], None]], object]) -> T:
     """Call `start` with a callback and await the result; raise CallError if the request fails."""
     outcome = await future_of(start)
-    if isinstance(outcome, Denied):
-        raise denied_error(outcome)
+    if isinstance(outcome, RequestFailure):
+        raise failure_error(outcome)
     return outcome
 
 
@@ -125,9 +125,9 @@ class Calls:
 
     def submit(
         self, context: RequestContext, command: Command
-    ) -> "asyncio.Future[Answer | Denied]":
+    ) -> "asyncio.Future[Answer | RequestFailure]":
         """Submit a command; cancelling the future stops only its retries."""
-        future: asyncio.Future[Answer | Denied] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Answer | RequestFailure] = asyncio.get_running_loop().create_future()
         pending = self.gateway.submit(context, command, partial(_settle, future))
         if pending is not None:
             future.add_done_callback(lambda _: pending.cancel())
@@ -146,12 +146,12 @@ class Calls:
     def result_of(
         self,
         header: kv_pb2.ResponseHeader,
-        answer: Answer | Denied,
+        answer: Answer | RequestFailure,
         kind: type[R] | tuple[type[R], ...],
     ) -> R:
         """Return a command's result and fill the response header. Raise CallError on failure."""
-        if isinstance(answer, Denied):
-            raise denied_error(answer)
+        if isinstance(answer, RequestFailure):
+            raise failure_error(answer)
         result, revision = answer.result, answer.revision
         if not isinstance(result, kind):
             stored = result if isinstance(result, Replayed) else None

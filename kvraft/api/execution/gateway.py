@@ -15,9 +15,9 @@ from math import ceil, inf
 from typing import Final, Protocol, TypeVar, cast
 
 from kvraft.api.access.audit import AUDITED, Audited, Revocation
-from kvraft.api.access.gatekeeper import Attempts, Gatekeeper, Submission, not_caught_up
+from kvraft.api.access.controller import AccessController, Attempts, Submission, not_caught_up
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, denied_error
+from kvraft.api.common.errors import CallError, failure_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.needs import PUBLIC
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
@@ -28,10 +28,10 @@ from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
 from kvraft.core.versions import LIFE_CYCLES_SINCE
-from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Need
+from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Requirement
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.retries import Cancellable
 from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
@@ -44,7 +44,7 @@ _LOCAL: Final = ReadOptions(serializable=True)
 
 
 class GetState(Protocol):
-    def __call__(self, need: Need | None = None, /) -> StateMachine:
+    def __call__(self, need: Requirement | None = None, /) -> StateMachine:
         """Return the state machine for an immediate read, or raise the read's error.
 
         Each call checks the caller's rights in that state. `need` replaces the read's own need.
@@ -55,13 +55,13 @@ class Gateway:
     """Request handlers read and write the node's data only through this class."""
 
     def __init__(
-        self, node: Node, limits: ServiceLimits, gatekeeper: Gatekeeper | None = None
+        self, node: Node, limits: ServiceLimits, access_controller: AccessController | None = None
     ) -> None:
-        """All gateways of a node share one `gatekeeper`."""
+        """All gateways of a node share one `access_controller`."""
         self._node = node
         self._attempts: Attempts = node
         self._serving = node.serving
-        self.gatekeeper = gatekeeper or Gatekeeper(node)
+        self.access_controller = access_controller or AccessController(node)
         self._limits = limits
         self.now = node.now
         self.endpoints = node.endpoints
@@ -85,8 +85,8 @@ class Gateway:
             own = f"the cluster {name}" if name else "a cluster without a name (see --cluster)"
             text = f"{self._node.name} is a node of {own}, but the call is meant for the cluster "
             raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text + cluster)
-        if credential == self.gatekeeper.recovery:
-            credential = self.gatekeeper.recovering(caller)
+        if credential == self.access_controller.recovery:
+            credential = self.access_controller.recovering(caller)
         elif credential.login is not None or credential.is_derived:
             credential = self.admitted(credential)
         return RequestContext(caller, cluster, self.now(), timeout, metadata, credential, method)
@@ -112,21 +112,23 @@ class Gateway:
         """
         deadline = context.deadline(self._limits)
         bare = command.mutation if command.__class__ is Request else command
-        if bare.__class__ in AUDITED and self.gatekeeper.audit.is_enabled:
+        if bare.__class__ in AUDITED and self.access_controller.audit.is_enabled:
             self._submit_audited(context, command, cast("Audited", bare), deadline, done)
             return None
         if context.credential.proofs or self._may_refuse():
-            return Submission(self.gatekeeper, self._attempts, context, command, deadline, done)
+            return Submission(
+                self.access_controller, self._attempts, context, command, deadline, done
+            )
         return self._attempts.submit(command, deadline, done)
 
     def _submit_audited(
         self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
     ) -> None:
         """Submit a command without a handle, so that a client cannot escape the log by leaving."""
-        keeper, node = self.gatekeeper, self._node
+        keeper, node = self.access_controller, self._node
         rights = partial(keeper.rights, context)
 
-        def submit(failure: Denied | None = None) -> None:
+        def submit(failure: RequestFailure | None = None) -> None:
             finish = done
             if not isinstance(bare, Revocation):
                 finish = keeper.audit.recording(context, rights, bare, done)
@@ -150,7 +152,7 @@ class Gateway:
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
-        need: Need | None = None,
+        need: Requirement | None = None,
     ) -> None:
         """Call `done` as soon as the local state is fresh enough for the requested consistency.
 
@@ -164,7 +166,7 @@ class Gateway:
             return
         asked_at = self.now()
 
-        def confirmed(denied: Denied | None) -> None:
+        def confirmed(denied: RequestFailure | None) -> None:
             if denied is None:
                 self._confirmed_at = max(self._confirmed_at, asked_at)
             elif options is not LINEARIZABLE and not self._serves_locally():
@@ -179,7 +181,7 @@ class Gateway:
         view: Callable[[StateMachine], T],
         options: ReadOptions = LINEARIZABLE,
         *,
-        need: Need | None = None,
+        need: Requirement | None = None,
     ) -> T:
         """Wait until the state is fresh enough for the read, then return `view(state)`."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -225,20 +227,20 @@ class Gateway:
         The watch ends as soon as the caller may no longer read all of its keys.
         """
         opened: list[Watcher] = []
-        need, permit = spec.need(), self.gatekeeper.permit(context)
+        need, permit = spec.need(), self.access_controller.permit(context)
 
         def open_watch(_state: object = None) -> None:
             outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
-            if isinstance(outcome, Denied):
-                raise denied_error(outcome)
+            if isinstance(outcome, RequestFailure):
+                raise failure_error(outcome)
             if isinstance(outcome, WatchEnd):
                 raise self.watch_error(outcome)
             opened.append(outcome)
 
         if start is not None:
             await self.until_serving(context)
-            await self.gatekeeper.require(context, need)
-            self.gatekeeper.check_local(context, need)
+            await self.access_controller.require(context, need)
+            self.access_controller.check_local(context, need)
             open_watch()
             return opened[0]
         try:
@@ -258,11 +260,11 @@ class Gateway:
         node, deadline = self._node, context.deadline(self._limits)
         submit = None
         if context.credential.proofs or self._may_refuse():
-            submit = partial(Submission, self.gatekeeper, node, context)
-        permit = self.gatekeeper.permit(context)
+            submit = partial(Submission, self.access_controller, node, context)
+        permit = self.access_controller.permit(context)
         waiter = node.locks.acquire(command, deadline, notify, permit, submit)
-        if isinstance(waiter, Denied):
-            raise denied_error(waiter)
+        if isinstance(waiter, RequestFailure):
+            raise failure_error(waiter)
         return waiter
 
     # -- Node data for response headers and errors
@@ -303,7 +305,7 @@ class Gateway:
         return self._node.machine.limits
 
     @property
-    def overload(self) -> Denied | None:
+    def overload(self) -> RequestFailure | None:
         """The error with which an overloaded node rejects new commands; None if not overloaded."""
         return self._node.overloaded
 
@@ -344,14 +346,14 @@ class Gateway:
         """Return an upper bound on the staleness of this node's state; infinite if unknown."""
         return (self.now() - self._confirmed_at) * 1000
 
-    def _is_local(self, context: RequestContext, need: Need, options: ReadOptions) -> bool:
+    def _is_local(self, context: RequestContext, need: Requirement, options: ReadOptions) -> bool:
         """Return whether the local state can serve a read without a read barrier."""
         if not self._serves_locally():
             return False
         machine, mode = self._node.machine, self._serving.mode
         if machine.revision < max(options.min_revision, options.revision or 0):
             return False  # this node may be lagging, so check with a read barrier
-        if mode is not _OFF and self.gatekeeper.would_refuse(context, need):
+        if mode is not _OFF and self.access_controller.would_refuse(context, need):
             return False  # the same applies to rights
         if options.revision is not None:  # the data cannot be stale, but the rights can
             return mode is not Mode.ON or options.serializable or not self._node.quorum_reachable()
@@ -361,16 +363,16 @@ class Gateway:
     def _state(
         self,
         context: RequestContext,
-        need: Need,
+        need: Requirement,
         options: ReadOptions,
-        denied: Denied | None,
-        own_need: Need | None = None,
+        denied: RequestFailure | None,
+        own_need: Requirement | None = None,
     ) -> StateMachine:
         if denied is not None:
-            raise denied_error(denied)
+            raise failure_error(denied)
         machine = self._node.machine
         if self._serving.mode is not _OFF:
-            keeper = self.gatekeeper
+            keeper = self.access_controller
             check = keeper.check if options is LINEARIZABLE else keeper.check_local
             check(context, own_need or need)
         if options is LINEARIZABLE:

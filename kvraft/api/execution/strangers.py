@@ -216,7 +216,11 @@ class Strangers:
     """The allowances of one node."""
 
     def __init__(self, gateway: Gateway, limits: ServiceLimits) -> None:
-        self._gateway, self._gatekeeper, self._limits = gateway, gateway.gatekeeper, limits
+        self._gateway, self._access_controller, self._limits = (
+            gateway,
+            gateway.access_controller,
+            limits,
+        )
         self.allowances: dict[str, Allowance] = {}
         self.calls = self._allow("calls", limits.stranger_calls, MODEST_CLAIMS)
         self.buffers = self._allow("buffer_bytes", limits.stranger_bytes, MODEST_BYTES)
@@ -230,15 +234,15 @@ class Strangers:
     @property
     def are_refused(self) -> bool:
         """Whether access control is enforced. Otherwise nobody is a stranger."""
-        return self._gatekeeper.mode is Mode.ON
+        return self._access_controller.mode is Mode.ON
 
     def includes(self, credential: Credential) -> bool:
         """Return whether a credential's bearer is a stranger in this node's present state."""
-        return self._gatekeeper.mode is Mode.ON and not self.is_valid(credential)
+        return self._access_controller.mode is Mode.ON and not self.is_valid(credential)
 
     def is_valid(self, credential: Credential) -> bool:
         """Return whether a credential identifies a user whom this node serves."""
-        keeper = self._gatekeeper
+        keeper = self._access_controller
         if credential.is_recovery or credential == keeper.recovery:
             return True
         if credential.is_derived:  # a node whose logins have a lifetime does not accept it
@@ -307,7 +311,7 @@ class Strangers:
             lines[resource, source if rank < AUDITED_SOURCES else ""] += count
         self._evicted.clear()
         for (resource, source), count in lines.items():
-            self._gatekeeper.audit.record(
+            self._access_controller.audit.record(
                 Event.REFUSAL,
                 Reason.OVERLOAD.value,
                 user="",

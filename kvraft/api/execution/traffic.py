@@ -16,7 +16,7 @@ from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.activity import Activity, ClusterActivity
 from kvraft.replica.contention import Histogram
 from kvraft.replica.interface import Node
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.timings import BOUNDS_S, PARTS
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
@@ -157,7 +157,7 @@ class Timed:
     def __init__(self, traffic: "Traffic", method: Method) -> None:
         self._traffic = traffic
         self._method = method
-        self.answer: asyncio.Future[Answer | Denied] | None = None
+        self.answer: asyncio.Future[Answer | RequestFailure] | None = None
         """The result of the command that the request submitted, if any."""
 
     def __enter__(self) -> Self:

@@ -7,7 +7,7 @@ from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import Node
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 
 READ_S = 1.0
 """Timeout of the read barrier that checks the node's health. While a client watches the node's
@@ -76,7 +76,7 @@ class Health:
             node, reading = self._node, asyncio.get_running_loop().create_future()
             self._reading, self._read_at = reading, node.now()
 
-            def done(denied: Denied | None) -> None:
+            def done(denied: RequestFailure | None) -> None:
                 self._is_behind = denied is not None and denied.reason is not Reason.OVERLOAD
                 reading.set_result(None)
 

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar, cast
 from google.protobuf.message import Message
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, denied_error, invalid, require
+from kvraft.api.common.errors import CallError, failure_error, invalid, require
 from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP
 from kvraft.api.common.requests import identity_of, no_choice
 from kvraft.api.execution.calls import Answering, Calls, CommandCall, ReadCall
@@ -53,7 +53,7 @@ from kvraft.core.validation import not_within
 from kvraft.core.versions import ACCESS_SINCE
 from kvraft.formats.tokens import new_token
 from kvraft.replica.interface import Node
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import access_pb2 as pb
 
 TOKEN_TTL_MAX_MS: Final = 100 * 365 * 86_400_000
@@ -79,7 +79,7 @@ class AccessService:
 
     def __init__(self, calls: Calls, node: Node, logins: Logins) -> None:
         self.calls, self._node, self._logins = calls, node, logins
-        self._gateway, self._keeper = calls.gateway, calls.gateway.gatekeeper
+        self._gateway, self._keeper = calls.gateway, calls.gateway.access_controller
 
     # -- The caller
 
@@ -176,14 +176,16 @@ class AccessService:
         token = new_token()
         expires_unix_ms = self._node.unix_ms() + request.ttl_ms if request.ttl_ms else 0
 
-        def write(response: pb.CreateTokenResponse, answer: Answer | Denied) -> None:
+        def write(response: pb.CreateTokenResponse, answer: Answer | RequestFailure) -> None:
             response.token_id = self.calls.result_of(response.header, answer, AccessResult).token_id
             response.token, response.expires_unix_ms = token, expires_unix_ms
 
         digest = token_digest(token.encode())
         return CommandCall(AddToken(request.user, digest, request.label, expires_unix_ms), write)
 
-    def _write_token(self, response: pb.CreateTokenResponse, answer: Answer | Denied) -> None:
+    def _write_token(
+        self, response: pb.CreateTokenResponse, answer: Answer | RequestFailure
+    ) -> None:
         result = self.calls.result_of(response.header, answer, TokenResult)
         response.token_id, response.expires_unix_ms = result.token_id, result.expires_unix_ms
 
@@ -300,7 +302,7 @@ class AccessService:
         if (rights := self._keeper.rights(context)) is None or not rights.is_admin:
             yield "this caller would lock itself out; use the credential of an administrator"
         if machine.access.mode is not Mode.ON:
-            yield from (denied_error(each).message for each in self._node.access_obstacles())
+            yield from (failure_error(each).message for each in self._node.access_obstacles())
 
     async def ListRefusals(
         self, request: pb.ListRefusalsRequest, context: RequestContext
@@ -376,7 +378,7 @@ class AccessService:
     def _change(self, request: Any, command: AccessCommand) -> CommandCall[Any]:
         return CommandCall(_identified(request, command), self._write)
 
-    def _write(self, response: Any, answer: Answer | Denied) -> None:
+    def _write(self, response: Any, answer: Answer | RequestFailure) -> None:
         self.calls.result_of(response.header, answer, AccessResult)
 
     def _with_header(self, response: Response) -> Response:

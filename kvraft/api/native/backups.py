@@ -28,7 +28,7 @@ class Backups:
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
         """Take a snapshot now and stream its file; raise CallError on failure."""
-        keeper = self._calls.gateway.gatekeeper
+        keeper = self._calls.gateway.access_controller
         user, outcome = keeper.user(context), OK
         self.open += 1
         try:
@@ -69,7 +69,7 @@ class Backups:
         first = cluster_pb2.SnapshotResponse(cut_off_ms=cut_off_ms, is_incomplete=is_incomplete)
         try:
             async for response in backup.parts(first):
-                calls.gateway.gatekeeper.check(context, context.need)  # a revocation ends it
+                calls.gateway.access_controller.check(context, context.need)  # a revocation ends it
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
             if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it

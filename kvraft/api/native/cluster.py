@@ -181,7 +181,7 @@ class HostStatus:
 class ClusterService:
     def __init__(self, calls: Calls, node: Node, host_status: HostStatus) -> None:
         self.calls, self._gateway = calls, calls.gateway
-        self._host_status, self._audited = host_status, calls.gateway.gatekeeper.audited
+        self._host_status, self._audited = host_status, calls.gateway.access_controller.audited
         self._node = node
         self.member_watches = MemberWatches(node, calls.limits, calls.gateway)
         self.WatchMembers = self.member_watches.serve
@@ -471,8 +471,8 @@ class ClusterService:
         """Return the most contended keys and locks. Works without a quorum."""
         node, limits, visible = self._node, self.calls.limits, Visibility()
         await self._gateway.until_serving(context)
-        if self._gateway.gatekeeper.mode is Mode.ON:
-            self._gateway.gatekeeper.check(context, visible)
+        if self._gateway.access_controller.mode is Mode.ON:
+            self._gateway.access_controller.check(context, visible)
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
         response = self._with_header(cluster_pb2.ContentionResponse())
         fill_contention(response, node.contention, node.machine, limit, visible)

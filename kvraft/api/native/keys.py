@@ -60,7 +60,7 @@ from kvraft.core.results import (
     bounded,
 )
 from kvraft.core.validation import at, name_refusal, not_within, range_refusal, too_large, too_many
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut
@@ -442,10 +442,10 @@ class KeyValueService:
 
     def _writer(
         self, kind: type[Result], fill: Callable[[Any, Any], None]
-    ) -> Callable[[Any, Answer | Denied], None]:
+    ) -> Callable[[Any, Answer | RequestFailure], None]:
         kinds = (kind, Unmet)
 
-        def write(response: Any, answer: Answer | Denied) -> None:
+        def write(response: Any, answer: Answer | RequestFailure) -> None:
             result = self.calls.result_of(response.header, answer, kinds)
             if isinstance(result, Unmet):
                 fill_unmet(response.unmet, result)
@@ -454,7 +454,7 @@ class KeyValueService:
 
         return write
 
-    def _write_txn(self, response: kv_pb2.TxnResponse, answer: Answer | Denied) -> None:
+    def _write_txn(self, response: kv_pb2.TxnResponse, answer: Answer | RequestFailure) -> None:
         result = self.calls.result_of(response.header, answer, TxnResult)
         fill_txn(response, result, self._reply_bytes)
         if response.ByteSize() > self.calls.limits.txn_reply_bytes:

@@ -26,7 +26,7 @@ from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcom
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
 from kvraft.core.validation import lease_id_refusal
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lease_pb2
 
 # -- One KeepAlive stream: requests are submitted as they arrive, and answered in order
@@ -34,7 +34,7 @@ from kvraft.v1 import lease_pb2
 
 class _Asked(NamedTuple):
     work: CommandCall[Any]
-    answer: "asyncio.Future[Answer | Denied]"
+    answer: "asyncio.Future[Answer | RequestFailure]"
 
 
 Begin = Callable[[Any], CommandCall[Any]]
@@ -92,7 +92,7 @@ class KeepAliveStream:
                 self._asked.put_nowait(asked := self._ask(request))
                 del request  # an idle stream must not keep its last message
                 self._unanswered.update()
-                if self._calls.gateway.gatekeeper.would_refuse(self._context, ANY_USER):
+                if self._calls.gateway.access_controller.would_refuse(self._context, ANY_USER):
                     await asyncio.wait((asked.answer,))  # each refusal costs a read barrier
         except CallError as error:
             self._asked.put_nowait(error)
@@ -127,7 +127,7 @@ class LeaseService:
         """Renew a lease. If the lease no longer exists, the response has no TTL."""
         lease_id = request.lease_id
 
-        def write(response: lease_pb2.KeepAliveResponse, answer: Answer | Denied) -> None:
+        def write(response: lease_pb2.KeepAliveResponse, answer: Answer | RequestFailure) -> None:
             if isinstance(answer, Answer) and is_gone(answer.result):
                 self._gateway.fill_header(response.header, answer.revision)
             else:
@@ -203,11 +203,15 @@ class LeaseService:
 
         return SlicedRead(write, LINEARIZABLE, visible)
 
-    def _write_grant(self, response: lease_pb2.GrantResponse, answer: Answer | Denied) -> None:
+    def _write_grant(
+        self, response: lease_pb2.GrantResponse, answer: Answer | RequestFailure
+    ) -> None:
         result = self.calls.result_of(response.header, answer, LeaseResult)
         response.lease_id, response.ttl_ms = result.lease_id, result.ttl_ms
 
-    def _write_revoke(self, response: lease_pb2.RevokeResponse, answer: Answer | Denied) -> None:
+    def _write_revoke(
+        self, response: lease_pb2.RevokeResponse, answer: Answer | RequestFailure
+    ) -> None:
         response.deleted = self.calls.result_of(response.header, answer, RevokeResult).deleted
 
     Grant = Answering(grant, lease_pb2.GrantResponse)

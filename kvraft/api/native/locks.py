@@ -36,10 +36,10 @@ from kvraft.core.results import (
     LockRequestState,
     ReleaseResult,
 )
-from kvraft.core.rights import Denial, Rights, lacks
+from kvraft.core.rights import AccessDenial, Rights, lacks
 from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lock_pb2
 
 # -- Converting requests and results
@@ -134,7 +134,7 @@ SCAN_LOCKS: Final = 8
 """A filtered listing reads this many locks at a time, which bounds its work per granted range."""
 
 
-def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> Denial | None:
+def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
     """A lock's description shows no more than the list of locks does."""
     return None if rights.sees_lock(name) else lacks(rights, Grant.of_key(Verb.LOCK, name))
 
@@ -244,11 +244,15 @@ class LockService:
             waiter.finish()
         return is_last
 
-    def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
+    def _write_confirm(
+        self, response: lock_pb2.ConfirmResponse, answer: Answer | RequestFailure
+    ) -> None:
         result = self.calls.result_of(response.header, answer, AcquireResult)
         response.held = result.standing is LockRequestState.GRANTED
 
-    def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
+    def _write_release(
+        self, response: lock_pb2.ReleaseResponse, answer: Answer | RequestFailure
+    ) -> None:
         response.released = self.calls.result_of(response.header, answer, ReleaseResult).released
 
     Confirm = Answering(confirm, lock_pb2.ConfirmResponse)

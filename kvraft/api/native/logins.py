@@ -6,7 +6,7 @@ from functools import partial
 from kvraft.api.access.audit import OK, Event, outcome_of
 from kvraft.api.access.passwords import Passwords
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, denied_error, refused_error
+from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.needs import PUBLIC
 from kvraft.api.execution.calls import future_of
@@ -18,7 +18,7 @@ from kvraft.core.results import Refused
 from kvraft.core.versions import LIFE_CYCLES_SINCE
 from kvraft.formats.tokens import bare_token, new_token
 from kvraft.replica.credentials import Credential, LoginKind
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 
 class Logins:
@@ -51,7 +51,7 @@ class Logins:
         access = await gateway.view(context, lambda state: state.access, need=PUBLIC)
         # An unknown name is not logged, because it may be a password in the wrong field.
         record = partial(
-            gateway.gatekeeper.audit.record,
+            gateway.access_controller.audit.record,
             Event.LOGIN,
             user=name if name in access.users else "",
             address=context.caller,
@@ -60,7 +60,10 @@ class Logins:
         try:
             token = bare_token(password)
             given = gateway.admitted(Credential.of_token(token.encode()))
-            if gateway.gatekeeper.user(context._replace(credential=given)) != name or not name:
+            if (
+                gateway.access_controller.user(context._replace(credential=given)) != name
+                or not name
+            ):
                 token = await self._derived(gateway, context, access, name, password)
                 token = await self._issued(gateway, context, token, is_revocable=is_revocable)
         except BaseException as error:
@@ -88,7 +91,7 @@ class Logins:
             wait_s = context.deadline(self._limits) - gateway.now()
         token = await self.passwords.verify(context.caller, name, password, stored, wait_s)
         # The user may have changed during the check.
-        if token is None or gateway.gatekeeper.user(_bearing(context, token)) != name:
+        if token is None or gateway.access_controller.user(_bearing(context, token)) != name:
             text = "cannot log in, because the user name or the password is wrong"
             raise CallError(Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED, text)
         return token.decode()
@@ -97,7 +100,7 @@ class Logins:
         self, gateway: Gateway, context: RequestContext, derived: str, *, is_revocable: bool
     ) -> str:
         """Store a login that must be able to end, and return its token. Others get `derived`."""
-        node, ttl_s = gateway.gatekeeper.node, self._limits.login_ttl_s
+        node, ttl_s = gateway.access_controller.node, self._limits.login_ttl_s
         if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
             return derived
         token = new_token(LoginKind.REVOCABLE if is_revocable else LoginKind.TIMED)
@@ -113,12 +116,12 @@ class Logins:
     ) -> None:
         """Submit a command, and once more after an unknown outcome, which a failover can cause."""
         submit = partial(gateway.submit, context, command)
-        answer: Answer | Denied = await future_of(submit)
-        if isinstance(answer, Denied) and answer.outcome is Outcome.UNKNOWN:
-            again: Answer | Denied = await future_of(submit)
+        answer: Answer | RequestFailure = await future_of(submit)
+        if isinstance(answer, RequestFailure) and answer.outcome is Outcome.UNKNOWN:
+            again: Answer | RequestFailure = await future_of(submit)
             answer = again if isinstance(again, Answer) else answer
-        if isinstance(answer, Denied):
-            raise denied_error(answer)
+        if isinstance(answer, RequestFailure):
+            raise failure_error(answer)
         if isinstance(answer.result, Refused):
             raise refused_error(answer.result)
 

@@ -59,7 +59,7 @@ class MemberWatches:
             while True:
                 # Take the asyncio event before sending, or a change could go unnoticed.
                 changed, is_last = self._changed, self._is_stopped
-                self._gateway.gatekeeper.check(context, ANY_USER)
+                self._gateway.access_controller.check(context, ANY_USER)
                 if is_last or self._endpoints != sent:
                     sent = self._endpoints
                     response = cluster_pb2.WatchMembersResponse(endpoints=sent)

@@ -13,7 +13,7 @@ from kvraft.core.commands import Configure, Reason
 from kvraft.core.members import admitted
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
 RETRY_FOR_S: Final = 2.0
@@ -36,9 +36,9 @@ class Retry:
         deadline = context.deadline(calls.limits)
         self._last_at = min(self._now() + for_s, deadline - 2 * RETRY_INTERVAL_S)
 
-    async def wait_after(self, answer: Answer | Denied) -> bool:
+    async def wait_after(self, answer: Answer | RequestFailure) -> bool:
         """Return False if an answer is final. Otherwise wait for the next attempt's time."""
-        is_transient = isinstance(answer, Denied) and answer.reason in self._reasons
+        is_transient = isinstance(answer, RequestFailure) and answer.reason in self._reasons
         if not is_transient or self._now() >= self._last_at:
             return False
         await asyncio.sleep(RETRY_INTERVAL_S)
@@ -78,7 +78,7 @@ async def reconfigure(
 ) -> None:
     """Propose the membership that `change` derives from the current one, or raise CallError."""
     retry, gateway = Retry(calls, context, TRANSIENT, RETRY_FOR_S), calls.gateway
-    with gateway.gatekeeper.audited(context, "ChangeMembers") as details:
+    with gateway.access_controller.audited(context, "ChangeMembers") as details:
         while True:
             before = await gateway.view(context, lambda machine: admitted(machine.configuration))
             wanted = change(before)

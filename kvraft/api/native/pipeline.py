@@ -19,7 +19,7 @@ from kvraft.api.common.buffers import CALL_BYTES, Unanswered
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import (
     CallError,
-    denied_error,
+    failure_error,
     invalid,
     require,
     status_of,
@@ -50,9 +50,9 @@ from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import encode_result
 from kvraft.core.validation import not_within
-from kvraft.replica.credentials import Need
+from kvraft.replica.credentials import Requirement
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.traits import TRAITS
 from kvraft.v1 import kv_pb2
 
@@ -65,7 +65,7 @@ MODEST_CALLS = 32
 """A stream may have this many unanswered calls even if all streams together have too many."""
 LARGE_REPLY_BYTES = 4 << 10
 """The time spent on a message of replies is checked after each reply of this size."""
-_Reads = dict[tuple[ReadOptions, RequestContext, Need | None], "list[_Call]"]
+_Reads = dict[tuple[ReadOptions, RequestContext, Requirement | None], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier. While access control
 is on, reads that could do without a barrier are also grouped by need, because a refusal takes one.
 """
@@ -105,12 +105,12 @@ class _Call:
     began: float
     kind: str = ""
     work: UnaryCall[Any] | AcquireCall[Any] | None = None
-    outcome: Answer | Denied | GetState | CallError | None = None
+    outcome: Answer | RequestFailure | GetState | CallError | None = None
     partial: kv_pb2.PipelineReply | None = None
     """The incomplete reply of a long read that spans several event loop iterations."""
     waiter: Waiter | None = None
 
-    def finish(self, outcome: Answer | Denied | GetState | CallError | None) -> None:
+    def finish(self, outcome: Answer | RequestFailure | GetState | CallError | None) -> None:
         """Record the call's outcome, and queue the call for a reply."""
         self.outcome = outcome
         stream = self._stream
@@ -143,7 +143,7 @@ class PipelineStream:
         """Finished calls whose reply has not been sent yet."""
         self._refused: list[int] = []
         """IDs of the calls that were rejected because of overload, before they started."""
-        self._refusal: Denied | None = None
+        self._refusal: RequestFailure | None = None
         self._refusal_message = b""
         """The overload error as an encoded reply, shared by all rejected calls."""
         self.news = asyncio.Event()
@@ -229,7 +229,7 @@ class PipelineStream:
 
     def _judge(self) -> bool:
         """Find out whether the client is a stranger, and return the result."""
-        self._is_stranger = self._gateway.gatekeeper.would_refuse(self._context, ANY_USER)
+        self._is_stranger = self._gateway.access_controller.would_refuse(self._context, ANY_USER)
         return self._is_stranger
 
     async def _pause(self) -> None:
@@ -334,7 +334,9 @@ class PipelineStream:
             waiter = gateway.acquire(context, work.command, partial(call.finish, None))
             call.waiter = self._followed[call.call_id] = waiter
         else:
-            is_shared = work.options is LINEARIZABLE or gateway.gatekeeper.mode is not Mode.ON
+            is_shared = (
+                work.options is LINEARIZABLE or gateway.access_controller.mode is not Mode.ON
+            )
             need = None if is_shared else work.need
             reads.setdefault((work.options, context, need), []).append(call)
 
@@ -400,8 +402,8 @@ class PipelineStream:
             index = None if is_read else log_index(call.outcome)
             self._traffic.slow.add(method.name, call.began, now, index)
 
-    def _encode_refusal(self, refusal: Denied) -> None:
-        error = status_of(denied_error(refusal), self._gateway.endpoints())
+    def _encode_refusal(self, refusal: RequestFailure) -> None:
+        error = status_of(failure_error(refusal), self._gateway.endpoints())
         one = kv_pb2.PipelineResponse(replies=[kv_pb2.PipelineReply(error=error)])
         self._refusal, self._refusal_message = refusal, one.SerializeToString()
 
@@ -426,7 +428,7 @@ class PipelineStream:
             reply.more = not work.write(into, call.waiter)
             return True
         if isinstance(work, CommandCall):
-            assert isinstance(outcome, (Answer, Denied)), "a command has an answer"
+            assert isinstance(outcome, (Answer, RequestFailure)), "a command has an answer"
             work.write(into, outcome)
             return True
         assert callable(outcome), "a read gets access to the state"

@@ -30,7 +30,7 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import session_pb2
 
 
@@ -53,18 +53,22 @@ class SessionService:
             raise invalid("the request must set the field `identity` (the write's request ID)")
         return CommandCall(Resolve(identity_of(request.identity)), self._write_resolve)
 
-    def _write_open(self, response: session_pb2.OpenResponse, answer: Answer | Denied) -> None:
+    def _write_open(
+        self, response: session_pb2.OpenResponse, answer: Answer | RequestFailure
+    ) -> None:
         result = self.calls.result_of(response.header, answer, SessionResult)
         limits = self.calls.gateway.apply_limits
         response.session_id = result.session_id
         response.idle_ms = limits.session_idle_ms
         response.window = limits.session_window
 
-    def _write_close(self, response: session_pb2.CloseResponse, answer: Answer | Denied) -> None:
+    def _write_close(
+        self, response: session_pb2.CloseResponse, answer: Answer | RequestFailure
+    ) -> None:
         self.calls.result_of(response.header, answer, SessionResult)
 
     def _write_resolve(
-        self, response: session_pb2.ResolveResponse, answer: Answer | Denied
+        self, response: session_pb2.ResolveResponse, answer: Answer | RequestFailure
     ) -> None:
         resolved = self.calls.result_of(response.header, answer, Resolved)
         if resolved.result is not None:

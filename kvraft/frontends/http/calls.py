@@ -71,7 +71,7 @@ UNKNOWN_STATUS: Final = 504
 """HTTP status of every error after which the write may or may not have been applied."""
 
 
-class ProblemError(Exception):
+class HttpError(Exception):
     """An HTTP error response in the format of RFC 9457 (problem details)."""
 
     def __init__(
@@ -106,19 +106,19 @@ class ProblemError(Exception):
         return Response(self.status, headers, to_json(self.members) + b"\n")
 
 
-def invalid(detail: str, status: int = 400) -> ProblemError:
-    return ProblemError(status, Reason.INVALID.value, detail)
+def invalid(detail: str, status: int = 400) -> HttpError:
+    return HttpError(status, Reason.INVALID.value, detail)
 
 
 def require_method(request: Request, *allowed: str) -> None:
-    """Raise ProblemError (405) unless the request uses one of the allowed HTTP methods."""
+    """Raise HttpError (405) unless the request uses one of the allowed HTTP methods."""
     if request.method not in allowed:
         text = (
             f"method {request.method} is not allowed for this path; use {' or '.join(allowed)} "
             f"(curl -X {allowed[-1]})"
         )
         headers = [("Allow", ", ".join(allowed))]
-        raise ProblemError(405, "METHOD_NOT_ALLOWED", text, headers=headers)
+        raise HttpError(405, "METHOD_NOT_ALLOWED", text, headers=headers)
 
 
 def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
@@ -128,9 +128,9 @@ def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
             raise invalid(f"{name.title()}: {why}")
 
 
-def problem_of(error: CallError | ProblemError, services: Services) -> ProblemError:
+def problem_of(error: CallError | HttpError, services: Services) -> HttpError:
     """Convert an API error into an HTTP error."""
-    if isinstance(error, ProblemError):
+    if isinstance(error, HttpError):
         return error
     reason, metadata = details_of(error, services.gateway.endpoints())
     outcome = metadata.pop("outcome")
@@ -141,7 +141,7 @@ def problem_of(error: CallError | ProblemError, services: Services) -> ProblemEr
     status = STATUS.get(reason) or STATUS_OF_CODE[CODES[reason]]
     if error.outcome is Outcome.UNKNOWN:
         status = UNKNOWN_STATUS
-    return ProblemError(status, reason.value, error.message, outcome=outcome, more=more)
+    return HttpError(status, reason.value, error.message, outcome=outcome, more=more)
 
 
 # -- Cluster ID checks: a recreated cluster starts at revision 1 again
@@ -270,7 +270,7 @@ class Rpcs:
         if method is None:
             meant = difflib.get_close_matches(name, self._methods, n=1)
             hint = f"; did you mean {meant[0]}?" if meant else ""
-            raise ProblemError(404, "METHOD_NOT_FOUND", f"there is no method {name}{hint}")
+            raise HttpError(404, "METHOD_NOT_FOUND", f"there is no method {name}{hint}")
         refuse_headers(request, IN_JSON)
         if method.streams_responses and name not in ENDING:
             raise invalid(f"streaming method {name} requires gRPC; for watches, use GET /v1/watch")

@@ -104,7 +104,7 @@ _TOKEN_HEADERS = frozenset(
 
 Answer = Callable[[Request], Awaitable[Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
-Refusal = Callable[[int, str, str], Response]
+DeniedRequest = Callable[[int, str, str], Response]
 """Builds the error response to malformed HTTP from a status, an explanation and any target."""
 
 
@@ -112,7 +112,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         answer: Answer,
-        refusal: Refusal,
+        refusal: DeniedRequest,
         others: set["Connection"],
         limits: HttpLimits,
         services: Services,

@@ -25,7 +25,7 @@ from kvraft.frontends.http.calls import (
     JSON_TYPE,
     LARGE_BYTES,
     SAFE,
-    ProblemError,
+    HttpError,
     Query,
     converted,
     of_cluster,
@@ -141,7 +141,7 @@ _NOT_ALLOWED: Final = Wording(StatusCode.UNIMPLEMENTED, "Method Not Allowed")
 _TOO_LARGE: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "request is too large")
 
 
-def error_response(error: CallError | ProblemError) -> Response:
+def error_response(error: CallError | HttpError) -> Response:
     """Return the response to a request that failed outside its method, in etcd's format."""
     if isinstance(error, CallError):
         return _failure(wording_of(error))
@@ -217,7 +217,7 @@ def _slice(text: Iterator[bytes]) -> bytes | None:
     return b"".join(taken) if taken else None
 
 
-class JsonGateway:
+class EtcdJsonApi:
     """Calls the methods of the etcd API on behalf of HTTP requests."""
 
     def __init__(self, services: Services, methods: Mapping[str, Method]) -> None:

@@ -13,7 +13,7 @@ from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     JSON_TYPE,
     NAME_HEADER,
-    ProblemError,
+    HttpError,
     Query,
     Rpcs,
     bytes_json,
@@ -150,19 +150,19 @@ def _at(header: kv_pb2.ResponseHeader) -> list[tuple[str, str]]:
     return found
 
 
-def _no_such_key(key: bytes, header: kv_pb2.ResponseHeader) -> ProblemError:
+def _no_such_key(key: bytes, header: kv_pb2.ResponseHeader) -> HttpError:
     """Return the 404 for a missing key. Its ETag lets the client create the key conditionally."""
     text = f"there is no key {key.decode(errors='backslashreplace')!r}"
-    return ProblemError(404, "KEY_NOT_FOUND", text, headers=[*_at(header), _tag(ABSENT)])
+    return HttpError(404, "KEY_NOT_FOUND", text, headers=[*_at(header), _tag(ABSENT)])
 
 
-def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> ProblemError:
+def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> HttpError:
     revision, entry, text = ABSENT, None, "there is no such key"
     if unmet.entries:
         revision, entry = unmet.entries[0].mod_revision, entry_json(unmet.entries[0])
         text = f"precondition failed: the key was last changed at revision {revision}"
     headers = [*_at(header), _tag(revision)]
-    return ProblemError(412, "CONDITION_FALSE", text, more={"entry": entry}, headers=headers)
+    return HttpError(412, "CONDITION_FALSE", text, more={"entry": entry}, headers=headers)
 
 
 class Keys:

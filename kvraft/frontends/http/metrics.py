@@ -67,7 +67,7 @@ class NodeSample:
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
-        self.gatekeeper = services.gatekeeper
+        self.access_controller = services.access_controller
         self.host, self.buffers = services.host_status, services.buffers
         self.backlog = services.backlog.counts()
         self.uses, self.allowances = services.capacity.uses(), services.strangers.allowances
@@ -113,22 +113,22 @@ class NodeSample:
         return {(each.name,): buckets(each.seconds) for each in self.traffic.methods}
 
     def access_modes(self) -> Values:
-        return {(mode.name.lower(),): int(mode is self.gatekeeper.mode) for mode in Mode}
+        return {(mode.name.lower(),): int(mode is self.access_controller.mode) for mode in Mode}
 
     def next_expiry(self) -> float | None:
-        node = self.gatekeeper.node
+        node = self.access_controller.node
         now = node.unix_ms()
         ends = (each.token.expires_unix_ms for each in node.expiries().tokens)
         return next((end / 1000 for end in ends if end > now), None)
 
     def admin_expiry(self) -> float | None:
-        last = self.gatekeeper.node.expiries().admin_unix_ms
+        last = self.access_controller.node.expiries().admin_unix_ms
         return None if last is None else last / 1000
 
     def refusals(self) -> Values:
         return {
             (reason.value, "dry_run" if is_dry_run else "on"): count
-            for (reason, is_dry_run), count in self.gatekeeper.refusals.totals.items()
+            for (reason, is_dry_run), count in self.access_controller.refusals.totals.items()
         }
 
     def unfinished_runs(self) -> Values | None:

@@ -23,7 +23,7 @@ from kvraft.frontends.http.calls import (
     JSON_TYPE,
     NAME_HEADER,
     SAFE,
-    ProblemError,
+    HttpError,
     Query,
     Rpcs,
     invalid,
@@ -205,7 +205,7 @@ class HttpServer:
         }
         self._etcd: Route | None = None
         if services.etcd is not None:
-            gateway = etcd.JsonGateway(services, services.etcd.methods)
+            gateway = etcd.EtcdJsonApi(services, services.etcd.methods)
             self._routes |= {etcd.VERSION_PATH: gateway.version, etcd.HEALTH_PATH: gateway.health}
             self._etcd = gateway.call
 
@@ -281,7 +281,7 @@ class HttpServer:
     async def _answer(self, serve: Route, request: Request) -> Response | None:
         try:
             response = await self._through_handover(serve, request)
-        except (CallError, ProblemError) as error:
+        except (CallError, HttpError) as error:
             response = self._failure(request, error)
             if isinstance(error, CallError) and error.reason is Reason.NO_QUORUM:
                 # Through a load balancer, a new connection may reach a node that has a quorum.
@@ -292,7 +292,7 @@ class HttpServer:
             logger.exception("HTTP: %s %.200r failed", request.method, request.path)
             if request.is_begun:
                 raise ClientGoneError from error
-            bug = ProblemError(500, "INTERNAL", "see the node's log", outcome="UNKNOWN")
+            bug = HttpError(500, "INTERNAL", "see the node's log", outcome="UNKNOWN")
             response = self._failure(request, bug)
         if response is None:
             return None
@@ -300,7 +300,7 @@ class HttpServer:
             response._replace(headers=(*response.headers, *of_cluster(self._gateway.cluster_id)))
         )
 
-    def _failure(self, request: Request, error: CallError | ProblemError) -> Response:
+    def _failure(self, request: Request, error: CallError | HttpError) -> Response:
         if request.path.startswith(etcd.PREFIXES):
             return etcd.error_response(error)
         return problem_of(error, self._services).response()
@@ -333,7 +333,7 @@ class HttpServer:
         if path not in MONITORING_PATHS:
             paths = ", ".join(MONITORING_PATHS)
             text = f"this port serves only {paths}; use the --http-listen port"
-            raise ProblemError(404, "PATH_NOT_FOUND", text)
+            raise HttpError(404, "PATH_NOT_FOUND", text)
         return await self._route(request, path)(request, query)
 
     def _check_origin(self, request: Request, path: str) -> None:
@@ -382,7 +382,7 @@ class HttpServer:
     async def _for_users(self, route: Route, request: Request, query: Query) -> Response | None:
         """Serve a route that has no method of the API behind it, to any valid caller."""
         context = self._rpcs.context(request, None, request.path)
-        await self._services.gatekeeper.require(context, ANY_USER)
+        await self._services.access_controller.require(context, ANY_USER)
         return await route(request, query)
 
     async def _capabilities(self, request: Request, _query: Query) -> Response:
@@ -403,7 +403,7 @@ class HttpServer:
         if found is None:
             known = ", ".join((f"{KEYS}/KEY", *self._routes))
             front = "valid paths: /, " if pages() else f"{CONSOLE} is not installed; valid paths: "
-            raise ProblemError(404, "PATH_NOT_FOUND", f"unknown path {path}; {front}{known}")
+            raise HttpError(404, "PATH_NOT_FOUND", f"unknown path {path}; {front}{known}")
         require_method(request, "HEAD", "GET")
         return found
 
@@ -441,7 +441,7 @@ def _refusal(status: int, why: str, target: str) -> Response:
             "as in /v1/kv/caf%C3%A9"
         )
     reason = Reason.TOO_LARGE if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE else Reason.INVALID
-    error = ProblemError(status, reason.value, why)
+    error = HttpError(status, reason.value, why)
     is_etcd = target.startswith(etcd.PREFIXES)
     return _safe(etcd.error_response(error) if is_etcd else error.response())
 

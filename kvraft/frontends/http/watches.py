@@ -15,7 +15,7 @@ from kvraft.core.access_commands import Grant, Verb
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     SAFE,
-    ProblemError,
+    HttpError,
     Query,
     Rpcs,
     converted,
@@ -87,7 +87,7 @@ class Watches:
         If `seconds` pass without a change, return the revision up to which the key is unchanged.
         """
         await self._require_seen(request, after)
-        keeper, context = self._services.gatekeeper, self._context(request)
+        keeper, context = self._services.access_controller, self._context(request)
         if keeper.would_refuse(context, need := Grant.of_key(Verb.READ, key)):
             await keeper.require(context, need)  # a short wait could end before the watch's check
         through = after
@@ -134,7 +134,7 @@ class Watches:
             query.end()
             await self._require_seen(request, wanted.start_revision - 1)
             await self._watch(wanted, self._context(request), tell)
-        except (CallError, ProblemError) as error:
+        except (CallError, HttpError) as error:
             # A browser's `EventSource` gives up on any status but 200 and hides the error from the
             # page, so send the error as an event.
             if not request.is_begun and EVENT_STREAM not in request.headers.get("accept", ""):

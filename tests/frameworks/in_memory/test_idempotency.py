@@ -13,7 +13,7 @@ from patience import be_patient
 from pydantic import BaseModel, Field
 from waiting import until
 
-from kvraft.replica.outcomes import Denied, Outcome, Reason
+from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import (
     FenceRequired,
     InvalidRequest,
@@ -376,7 +376,7 @@ def test_names_that_the_function_lacks_are_refused_at_once():
 def test_without_the_store_nothing_is_called(define, node, few_tries):
     charged = define(lambda order, cents=1: order, "charge", key="order")
     assert charged("first") == "first"
-    node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000
+    node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000
     with pytest.raises(Unavailable):
         charged("a")
     node.script = []
@@ -392,7 +392,7 @@ def losing(node, monkeypatch, few_tries):
     def swallow(command, deadline, done):
         if lost.is_set():
             node.apply(command)
-            done(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "the leader is gone"))
+            done(RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "the leader is gone"))
         else:
             submit(command, deadline, done)
 

@@ -14,7 +14,7 @@ from fastapi import BackgroundTasks
 from pydantic import SecretStr
 from web_apps import FRAMEWORKS, route_django
 
-from kvraft.replica.outcomes import Denied, Outcome, Reason
+from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import InvalidRequest, NotApplied
 from kvraft_client import operations as op
 from kvraft_client.idempotency import Runs, this_run
@@ -181,7 +181,7 @@ def test_a_large_answer_is_given_once(web, shop):
 
 
 def test_without_the_store_nothing_is_handled(web, shop, node, few_tries):
-    node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000
+    node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000
     status, headers, body = web.request("/pay", **ANN)
     assert (status, headers["retry-after"], b"was not processed" in body) == (503, "1", True)
     assert shop.handled == []

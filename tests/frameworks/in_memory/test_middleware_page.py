@@ -16,7 +16,7 @@ from fastapi import Depends
 from waiting import until
 from web_apps import Asgi, Wsgi, route_django
 
-from kvraft.replica.outcomes import Denied, Outcome, Reason
+from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import Client, OutcomeUnknown
 from kvraft_client.idempotency import asgi, wsgi
 
@@ -86,7 +86,7 @@ def test_fastapi_replays_a_success_only_after_the_commit(node, example, fails):
 
 
 def test_a_request_that_met_an_outage_is_handled_when_repeated(serve, node, few_tries):
-    outages = [[Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000]
+    outages = [[RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000]
 
     def pay():
         if outages:

@@ -10,7 +10,7 @@ from scripted_node import ScriptedNode
 from sequential_store import SequentialStore
 
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.http_channel import HttpNodes
 from kvraft_chaos.workloads import perform
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet
@@ -121,7 +121,7 @@ async def test_a_log_has_every_change_of_its_prefix_in_order(client):
 async def test_a_repeated_request_has_one_effect(node, client):
     performer = Performer(client)
     await asked(performer, "put", "k", {"value": "a"})
-    lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "leadership was lost")
+    lost = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "leadership was lost")
     node.script = [lost, lost]
     answer = await asked(performer, "update", "k", {"append": "b"})
     assert answer.result == {"mod_revision": 3, "value": "ab"}
@@ -207,7 +207,7 @@ async def test_a_refusal_has_no_effect(node, client, impatient):
     await asked(performer, "put", "k", {"value": "text"})
     answer = await asked(performer, "update", "k", {"add": 1})
     assert (answer.type, answer.error.split(":")[0]) == ("fail", "WrongType")
-    node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum")] * 1_000
+    node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum")] * 1_000
     answer = await asked(performer, "put", "k", {"value": "v"})
     assert (answer.type, answer.error.split(":")[0]) == ("fail", "NoQuorum")
 

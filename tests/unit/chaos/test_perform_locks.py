@@ -10,7 +10,7 @@ from http_node import serving
 from scripted_node import ScriptedNode
 
 from kvraft.core.commands import Entry, Outcome, Reason, Resolve
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Recorder
 from kvraft_chaos.http_channel import HttpNodes
@@ -278,7 +278,7 @@ async def test_an_unanswered_recipe_step_is_resolved(
 
 async def test_an_applied_step_without_its_answer_is_unknown(performer, node):
     await told(performer, "seats_open", "seats/0", seats=2)
-    no = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader")
+    no = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader")
     answer = await unanswered(performer, node, "seats_take", applied=True, then=[no] * 1_000)
     assert answer.type == "info", answer
 

@@ -4,7 +4,7 @@ import grpc
 import pytest
 from fake_node import deny
 
-from kvraft.api.common.errors import denied_error, status_of
+from kvraft.api.common.errors import failure_error, status_of
 from kvraft.core.commands import Put
 from kvraft.core.limits import RequestLimits
 from kvraft.replica.limits import ReplicaLimits
@@ -18,7 +18,7 @@ def hint(state_bytes, free_bytes):
     admission = Admission(RequestLimits(state_bytes=10), ReplicaLimits())
     admission.free_disk_bytes = free_bytes
     denied = admission.check(Put(b"k", b"v"), type("State", (), {"state_bytes": state_bytes})())
-    (detail,) = status_of(denied_error(denied), {}).details
+    (detail,) = status_of(failure_error(denied), {}).details
     return error_pb2.ErrorInfo.FromString(detail.value).metadata.get("retry_after_ms")
 
 

@@ -9,7 +9,7 @@ from kvraft.core import etcd_reads, history
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import Compact, Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.etcd_reads import RangeRead, steps
-from kvraft.core.history import Moment
+from kvraft.core.history import HistoryPoint
 
 KEYS = [bytes([letter]) for letter in b"abcdefghijkl"]
 
@@ -60,15 +60,15 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
     monkeypatch.setattr(history, "HISTORY_CHUNK_BYTES", 1_000)
     monkeypatch.setattr(history, "HISTORY_EXTEND_EVENTS", 2)
     random, machine = Random(seed), upgraded(5)
-    state, states = {}, {Moment(1): {}}
+    state, states = {}, {HistoryPoint(1): {}}
 
     def write():
         apply(machine, random_write(random))
         for revision, _, events, _, _ in machine.changes:
             for count, (key, record, _, _) in enumerate(events):
-                states[Moment(revision - 1, count)] = dict(state)
+                states[HistoryPoint(revision - 1, count)] = dict(state)
                 state[key] = record
-            states[Moment(revision)] = dict(state)
+            states[HistoryPoint(revision)] = dict(state)
 
     for _ in range(60):
         write()
@@ -92,7 +92,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
 def test_dropped_events_are_reported_but_a_read_that_keeps_up_outlives_its_revision():
     machine = upgraded(5, history_bytes=1_000)
     apply(machine, *[EtcdPut(key, b"old") for key in KEYS])
-    moment, put = Moment(machine.revision), EtcdPut(b"a", b"new", prev_kv=True)
+    moment, put = HistoryPoint(machine.revision), EtcdPut(b"a", b"new", prev_kv=True)
     (step,) = steps(put, apply(machine, put))
     read, rows = RangeRead(b"a", b"\0", moment), []
     for key in reversed(KEYS):
@@ -108,7 +108,7 @@ def test_dropped_events_are_reported_but_a_read_that_keeps_up_outlives_its_revis
 def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
     machine = upgraded(5)
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
-    read = RangeRead(b"b", b"k", Moment(machine.revision))
+    read = RangeRead(b"b", b"k", HistoryPoint(machine.revision))
     apply(machine, EtcdDelete(b"a", b"e"), EtcdPut(b"b", b""), EtcdPut(b"bb", b""))
     monkeypatch.setattr("kvraft.core.keyspace.Keyspace.between", None)
     assert (machine.read_range(read, 0), read.count) == ([], 9)

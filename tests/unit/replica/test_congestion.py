@@ -26,7 +26,7 @@ from kvraft.core.results import Refused
 from kvraft.replica.batcher import Congestion
 from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 LIMITS = ReplicaLimits(batch_commands=64, queue_burst=512, command_ms=0.8)
 """A quarter of everything: it takes a quarter of the time."""
@@ -51,13 +51,13 @@ class Load:
     rig: Any
     entry_s: float = ENTRY_S
     took_s: list[float] = field(default_factory=list)
-    refused: list[Denied] = field(default_factory=list)
+    refused: list[RequestFailure] = field(default_factory=list)
 
     def submit(self, command=PUT, patience_s: float = 5.0) -> None:
         begun = self.rig.runtime.time
 
-        def done(outcome: Answer | Denied) -> None:
-            if isinstance(outcome, Denied):
+        def done(outcome: Answer | RequestFailure) -> None:
+            if isinstance(outcome, RequestFailure):
                 assert outcome.outcome is Outcome.NOT_APPLIED
                 self.refused.append(outcome)
             else:

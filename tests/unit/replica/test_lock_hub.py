@@ -19,7 +19,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Ending, Refused
 from kvraft.replica import locks
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 GRANTED = ("granted", [(b"l", 1)])
 
@@ -280,7 +280,7 @@ def test_without_a_leader_streams_end_and_their_places_stay(held: LockHubHarness
     held.tick(2.9, is_led=False)
     assert stream.ended is None
     held.tick(0.2, is_led=False)
-    assert isinstance(stream.ended, Denied)
+    assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.NO_QUORUM, Outcome.UNKNOWN)
     stream.close()
     held.waiting.clear()
@@ -293,7 +293,7 @@ def test_an_installed_snapshot_ends_the_streams(held: LockHubHarness) -> None:
     held.begin(acquire(b"b")).close()
     held.machine = StateMachine()
     held.hub.replaced()
-    assert isinstance(stream.ended, Denied)
+    assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
     stream.close()
     held.tick(2)
@@ -303,7 +303,7 @@ def test_an_installed_snapshot_ends_the_streams(held: LockHubHarness) -> None:
 def test_a_stopping_node_ends_its_streams_and_accepts_none(held: LockHubHarness) -> None:
     stream = held.begin(acquire(b"a"))
     held.hub.stop("n1 is shutting down", "n2")
-    assert isinstance(stream.ended, Denied)
+    assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome, stream.ended.leader) == (
         Reason.SHUTTING_DOWN,
         Outcome.UNKNOWN,
@@ -313,14 +313,14 @@ def test_a_stopping_node_ends_its_streams_and_accepts_none(held: LockHubHarness)
     held.tick(2)
     assert held.submitted() == []
     denied = held.hub.acquire(acquire(b"b"), held.time + 1, lambda: None)
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert (denied.reason, denied.outcome) == (Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED)
 
 
 def test_streams_of_a_node_are_bounded(held: LockHubHarness) -> None:
     streams = [held.begin(acquire(b"%d" % number)) for number in range(5)]
     denied = held.hub.acquire(acquire(b"x"), held.time + 1, lambda: None)
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert (denied.reason, denied.outcome) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
     assert "on this node (limit 5)" in denied.message
     free = held.begin(acquire(b"free", b"another"))

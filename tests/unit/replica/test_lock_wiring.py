@@ -7,7 +7,7 @@ from kvraft.core.commands import Attach, Confirm, Entry, Outcome, Reason, Releas
 from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
 from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 
 def opened(rig, command) -> Waiter:
@@ -105,7 +105,7 @@ def test_an_installed_snapshot_ends_the_streams(follower, rig) -> None:
     applied(rig, acquire(b"holder"), acquire(b"a"))
     stream = opened(follower, acquire(b"a"))
     load(follower, rig)
-    assert isinstance(stream.ended, Denied)
+    assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
     assert follower.replica.machine.place_count == 2
 
@@ -122,7 +122,7 @@ def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
     follower.tick(2.9)
     assert stream.ended is None
     follower.tick(0.2)
-    assert isinstance(stream.ended, Denied)
+    assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.NO_QUORUM, Outcome.UNKNOWN)
 
 

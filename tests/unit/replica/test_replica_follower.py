@@ -47,7 +47,7 @@ from kvraft.replica.forwarding import (
     encode,
 )
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 ABOVE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))
 MESSAGES = (
@@ -67,8 +67,8 @@ MESSAGES = (
     ForwardReply(4, Answer(Resolved(DeleteResult(2), 9), 17, 19)),
     ForwardReply(4, Answer(SessionResult(7), 17, 19)),
     ForwardReply(5, Answer(Refused(Reason.LEASE_NOT_FOUND, "no lease 7"), 17, 19)),
-    ForwardReply(6, Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "späť", "n2", 100)),
-    ForwardReply(7, Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "gone")),
+    ForwardReply(6, RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "späť", "n2", 100)),
+    ForwardReply(7, RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "gone")),
     HashReport(1 << 60, 99, 12, "ab" * 32),
     HasRoom(),
     Report(),

@@ -27,7 +27,7 @@ from kvraft.core.results import LeaseResult, Replayed, Resolved, SessionResult, 
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.forwarding import ForwardReply, decode, encode
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 
 COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
 PUT = Put(b"k", b"v")
@@ -82,7 +82,7 @@ def forwarded(rig):
 
 
 def reply(rig, request, outcome) -> None:
-    if not isinstance(outcome, Denied):
+    if not isinstance(outcome, RequestFailure):
         outcome = Answer(outcome, 1, 1)
     rig.replica.on_peer_message("n2", encode(ForwardReply(request.request_id, outcome)))
 
@@ -255,7 +255,9 @@ def test_an_idle_node_closes_its_session_and_frees_the_stored_results(warm):
 @pytest.mark.parametrize("reason", [Reason.OVERLOAD, Reason.SHUTTING_DOWN, Reason.NOT_LEADER])
 def test_a_write_waits_out_a_rejection_by_the_leader_and_keeps_its_turn(warm_follower, reason):
     follower, outcomes = warm_follower
-    reply(follower, forwarded(follower), Denied(reason, Outcome.NOT_APPLIED, "", None, 1_000))
+    reply(
+        follower, forwarded(follower), RequestFailure(reason, Outcome.NOT_APPLIED, "", None, 1_000)
+    )
     start(follower, PUT)
     start(follower, LeaseKeepAlive(1))
     follower.tick(0.05)

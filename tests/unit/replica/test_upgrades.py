@@ -20,7 +20,7 @@ from kvraft.core.members import replacing, with_learners, without
 from kvraft.core.results import LimitsResult
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
 from kvraft.replica.leadership import MemberProposer
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 
 DISKS = {"n1": 1, "n2": 2, "n3": 3}
 
@@ -168,7 +168,7 @@ def test_limits_wait_for_the_last_node(rig):
     settle(rig)
     (denied,) = rig.submit(SetLimits((Limit("leases", 30_000),)))
 
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert (denied.reason, denied.outcome) == (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)
     assert "n3 runs kvraft 0.1" in denied.message
 
@@ -261,7 +261,7 @@ def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
     outcomes = remove(rig, "n3")
 
     assert settle(rig) == [Upgrade(NEWEST_VERSION, ("n3",))]
-    assert not isinstance(outcomes[0], Denied)
+    assert not isinstance(outcomes[0], RequestFailure)
     assert list(rig.replica.machine.members) == ["n1", "n2"]
     assert any("without the absent members n3" in line for line in rig.runtime.events)
 

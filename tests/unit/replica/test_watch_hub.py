@@ -6,7 +6,7 @@ import pytest
 from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, drain, keys, put
 
 from kvraft.core.commands import Reason
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import Kind, Message, WatchEnd, WatchSpec
 
 
@@ -306,7 +306,7 @@ def test_without_a_leader_watches_end_after_a_while_and_none_begins(
     assert (watcher.ended.reason, watcher.ended.resume_revision) == (Reason.NO_QUORUM, 3)
     assert harness.called == {watcher: 1}
     denied = harness.hub.open(ALL, None, 1_000, lambda: None)
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert denied.reason is Reason.NO_QUORUM
     harness.tick(0.1)
     drain(harness.open())
@@ -323,7 +323,7 @@ def test_a_stop_ends_all_with_where_to_resume(harness: WatchHubHarness) -> None:
     ends = [watcher.ended.resume_revision for watcher in (told, behind) if watcher.ended]
     assert ends == [5, 2]
     denied = harness.hub.open(ALL, None, 1_000, lambda: None)
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert denied.reason is Reason.SHUTTING_DOWN
 
 
@@ -331,7 +331,7 @@ def test_watches_are_bounded(harness: WatchHubHarness) -> None:
     for _ in range(5):
         harness.open()
     denied = harness.hub.open(ALL, None, 1_000, lambda: None)
-    assert isinstance(denied, Denied)
+    assert isinstance(denied, RequestFailure)
     assert (denied.reason, denied.retry_after_ms) == (Reason.OVERLOAD, 1_000)
     assert "watches are open on this node (limit 5)" in denied.message
 

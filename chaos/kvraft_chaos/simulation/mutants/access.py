@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from kvraft.api.access.gatekeeper import Submission
+from kvraft.api.access.controller import Submission
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core import authorization, concealment
 from kvraft.core.access import Access
@@ -153,7 +153,7 @@ def read_checked_against_older_rights() -> Patch:
 
     def checked_early(self: Gateway, context: Any, *given: Any) -> None:
         options, done, reads, need = given
-        is_allowed = not self.gatekeeper.would_refuse(context, need or context.need)
+        is_allowed = not self.access_controller.would_refuse(context, need or context.need)
         read(self, context, options, done, reads, (lambda *_: None) if is_allowed else need)
 
     return replaced(Gateway, "read", checked_early)

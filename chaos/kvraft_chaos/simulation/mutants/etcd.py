@@ -8,7 +8,7 @@ from kvraft.core.conditions import RECORD_FIELDS
 from kvraft.core.etcd_commands import Compare, EtcdLeaseGrant, EtcdPut, EtcdRange, bounds
 from kvraft.core.etcd_reads import RangeRead, Step
 from kvraft.core.frozen import IMPLICIT
-from kvraft.core.history import History, Moment
+from kvraft.core.history import History, HistoryPoint
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused
@@ -16,7 +16,7 @@ from kvraft.core.snapshot import LoadedHistory, LoadedLeases
 from kvraft.core.versions import FIRST_VERSION
 from kvraft.core.writes import Plan
 from kvraft.replica import replica
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.retries import _Command, _Write
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
@@ -132,7 +132,7 @@ def _steps_changed(change: Callable[[Step], Step]) -> Patch:
 
 
 def _before_all_writes(step: Step) -> Step:
-    return step._replace(moment=Moment(step.moment.revision))
+    return step._replace(moment=HistoryPoint(step.moment.revision))
 
 
 @mutant(COMMANDS, "wrong-range")
@@ -149,7 +149,7 @@ def range_ignores_its_revision() -> Patch:
 
     def at_present(step: Step) -> Step:
         is_past = isinstance(step.operation, EtcdRange) and step.operation.revision > 0
-        return step._replace(moment=Moment(step.revision)) if is_past else step
+        return step._replace(moment=HistoryPoint(step.revision)) if is_past else step
 
     return _steps_changed(at_present)
 
@@ -213,7 +213,7 @@ def write_repeated_with_a_new_request_id() -> Patch:
 def unknown_attempt_reported_as_not_applied() -> Patch:
     """Bug: a node reports the last attempt's rejection, although an earlier one may be applied."""
 
-    def as_the_last(self: _Command, denied: Denied) -> None:
+    def as_the_last(self: _Command, denied: RequestFailure) -> None:
         self._finish(denied)
 
     return replaced(_Command, "give_up", as_the_last)

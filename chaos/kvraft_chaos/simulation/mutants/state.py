@@ -41,7 +41,7 @@ from kvraft.replica import snapshots, upgrades
 from kvraft.replica.batcher import AppliedBatch
 from kvraft.replica.forwarding import Forwarder
 from kvraft.replica.leadership import ClusterClock
-from kvraft.replica.outcomes import Answer, Denied, Done
+from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.snapshots import StateLoading
 from kvraft.replica.upgrades import Upgrades
@@ -161,7 +161,7 @@ def forwarded_and_lost_told_as_refused() -> Patch:
     """Bug: a follower that loses its leader reports forwarded commands as not applied."""
 
     def on_peer_lost(self: Forwarder, peer: str) -> None:
-        denied = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, f"the link to {peer} broke")
+        denied = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, f"the link to {peer} broke")
         lost = [sent for sent in self._sent.values() if sent.peer == peer]
         for sent in lost:
             self.deadlines.discard(sent)

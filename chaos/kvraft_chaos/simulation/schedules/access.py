@@ -20,7 +20,7 @@ from kvraft.core.access_commands import (
 from kvraft.core.conditions import Clause, Operator, Target
 from kvraft.core.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.access_checks import Secret
@@ -89,7 +89,7 @@ class Store:
     def write(self, secret: Secret, command: c.Command, name: str = "B") -> None:
         """Submit a command to a node, and wait for the outcome."""
         node = self._world[name]
-        told: list[Answer | Denied] = []
+        told: list[Answer | RequestFailure] = []
         node.post(lambda: self.frontend.write(node, secret, command, told.append))
         self._world.until(lambda: told)
 

@@ -48,7 +48,7 @@ from kvraft.core.results import (
 )
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.watches import Kind, Message, Watcher, WatchSpec
 from kvraft_chaos.simulation.application import Bounds
@@ -84,7 +84,7 @@ class Submission:
 
     def __init__(self, world: World, name: str, command: Command) -> None:
         self.sent_at = world.now
-        self.told: list[Answer | Denied] = []
+        self.told: list[Answer | RequestFailure] = []
         node = replica(world, name)
         world[name].post(lambda: node.submit(command, node.now() + DEADLINE, self.told.append))
 
@@ -221,12 +221,12 @@ def digests(world: World) -> list[str]:
 
     The simulator's own report of differing hashes is suppressed, so the caller must compare them.
     """
-    told: list[list[StateHash] | Denied] = []
+    told: list[list[StateHash] | RequestFailure] = []
     node = replica(world, "A")
     world["A"].post(lambda: node.state_hash(node.now() + DEADLINE, told.append))
     world.until(lambda: told)
     found = told[0]
-    assert not isinstance(found, Denied), found
+    assert not isinstance(found, RequestFailure), found
     world.invariants.violations.pop("state-hash", None)
     return [each.digest for each in found]
 
@@ -256,7 +256,7 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
     world.network.links["A", "B"].delay = (0.001, 0.001)
     world.until(partial(machine(world, "B").get, b"k"))
     told = asked.told[0]
-    refused = isinstance(told, Denied) and told.outcome is Outcome.NOT_APPLIED
+    refused = isinstance(told, RequestFailure) and told.outcome is Outcome.NOT_APPLIED
     return findings(refused_but_applied=refused, answered=isinstance(told, Answer))
 
 
@@ -289,7 +289,9 @@ def many_large_answers_break_no_link(world: World) -> Findings:
     told = [each.told[0] for each in written]
     return findings(
         unanswered=not all(each.result for each in asked),
-        unknown=any(isinstance(each, Denied) and each.outcome is Outcome.UNKNOWN for each in told),
+        unknown=any(
+            isinstance(each, RequestFailure) and each.outcome is Outcome.UNKNOWN for each in told
+        ),
     )
 
 
@@ -304,7 +306,7 @@ def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Find
     world.until(lambda: asked.told)
     took = world.now - asked.sent_at
     told = asked.told[0]
-    unknown = isinstance(told, Denied) and told.outcome is Outcome.UNKNOWN
+    unknown = isinstance(told, RequestFailure) and told.outcome is Outcome.UNKNOWN
     return findings(not_unknown=not unknown, unanswered=took > 2.5)
 
 

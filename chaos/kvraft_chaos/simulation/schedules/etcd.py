@@ -13,7 +13,7 @@ from kvraft.core.etcd_commands import (
 )
 from kvraft.core.results import EtcdResult
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE, EtcdFrontend
 from kvraft_chaos.simulation.etcd_traffic import YEAR_MS
 from kvraft_chaos.simulation.model_watch import ModelWatch
@@ -73,15 +73,15 @@ class Store:
         world = self._world
         world.until(lambda: {machine(world, name).version for name in world.names} == {version})
 
-    def begin(self, mutation: Mutation, seconds: float = DEADLINE) -> list[Answer | Denied]:
+    def begin(self, mutation: Mutation, seconds: float = DEADLINE) -> list[Answer | RequestFailure]:
         """Submit a mutation to B. Return a list that receives the outcome."""
         node = self._world["B"]
-        told: list[Answer | Denied] = []
+        told: list[Answer | RequestFailure] = []
         deadline = node.local_time() + seconds
         node.post(lambda: self._frontend.write(node, mutation, deadline, told.append))
         return told
 
-    def write(self, mutation: Mutation) -> Answer | Denied:
+    def write(self, mutation: Mutation) -> Answer | RequestFailure:
         """Submit a mutation to B, and wait for the outcome."""
         told = self.begin(mutation)
         self._world.until(lambda: told)
@@ -97,7 +97,7 @@ class Store:
         world.until(lambda: not self._frontend.unfinished)
         return not world.invariants.violations
 
-    def lose_the_answer(self, seconds: float) -> list[Answer | Denied]:
+    def lose_the_answer(self, seconds: float) -> list[Answer | RequestFailure]:
         """Let A apply a write from B, and then kill A before B has heard of the write again."""
         world = self._world
         self.write(EtcdPut(b"opens the session", b""))
@@ -109,7 +109,7 @@ class Store:
         return told
 
 
-def _is_applied(outcome: Answer | Denied) -> bool:
+def _is_applied(outcome: Answer | RequestFailure) -> bool:
     return isinstance(outcome, Answer) and isinstance(outcome.result, EtcdResult)
 
 
@@ -128,7 +128,7 @@ def etcd_commands_wait_for_the_upgrade(world: World) -> Findings:
     """After the upgrade, a follower also accepts a value as large as etcd's limit."""
     store = Store(world, ETCD_SINCE - 1)
     early = store.write(PUT)
-    if not isinstance(early, Denied) or early.reason is not Reason.UPGRADE_PENDING:
+    if not isinstance(early, RequestFailure) or early.reason is not Reason.UPGRADE_PENDING:
         return {"not-refused"}
     world.crash("C")
     world["C"].command_version = NEWEST_VERSION
@@ -152,5 +152,5 @@ def an_etcd_write_without_a_result_stays_unknown(world: World) -> Findings:
     told = Store(world).lose_the_answer(1.0)
     world.crash("C")
     world.until(lambda: told)
-    is_unknown = isinstance(told[0], Denied) and told[0].outcome is Outcome.UNKNOWN
+    is_unknown = isinstance(told[0], RequestFailure) and told[0].outcome is Outcome.UNKNOWN
     return findings(not_unknown=not is_unknown)

@@ -24,7 +24,7 @@ class Lines:
 
     def __init__(self, closed):
         self.seen = []
-        closed.services.gatekeeper.audit = Audit(self)
+        closed.services.access_controller.audit = Audit(self)
 
     def put(self, fields, *, is_frequent):
         self.seen.append((fields["user"], fields["outcome"], is_frequent))

@@ -21,7 +21,7 @@ class Lines(list):
     dropped = 0
 
     def __init__(self, closed):
-        closed.services.gatekeeper.audit = Audit(self)
+        closed.services.access_controller.audit = Audit(self)
 
     def put(self, fields, *, is_frequent):
         common = ("event", "address", "method")

@@ -17,7 +17,7 @@ from http_node import close
 from scripted_node import LIGHT
 
 from kvraft.api.access import refusals
-from kvraft.api.access.gatekeeper import CATCH_UP_S
+from kvraft.api.access.controller import CATCH_UP_S
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.access_commands import (
     RECOVERY,
@@ -39,7 +39,7 @@ from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.etcd import watch_pb2_grpc as etcd_watch_pb2_grpc
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.node.in_memory import MemoryNode
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import access_pb2, access_pb2_grpc
 
 pytestmark = pytest.mark.asyncio
@@ -125,7 +125,7 @@ async def test_the_recovery_token_makes_an_administrator_and_its_use_is_logged(c
         assert closed.node.machine.history_after(1, 1)[0].user == RECOVERY.user
         assert "uses the recovery token" in caplog.text
         assert RECOVERY_TOKEN not in caplog.text
-        closed.services.gatekeeper.recovery = None  # another node
+        closed.services.access_controller.recovery = None  # another node
         reply = await closed.call("in-process", KV + "Put", OWN, metadata=metadata)
         assert reply.code == "UNAUTHENTICATED"
 
@@ -314,7 +314,7 @@ async def test_a_node_that_cannot_catch_up_does_not_call_a_token_wrong():
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.DRY_RUN])
 async def test_a_follower_that_cannot_learn_of_the_switch_does_not_call_a_token_wrong(mode):
     async with lagging(mode, NEW_TOKEN, SetAccess(Mode.ON)) as follower:
-        failure = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
+        failure = RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
         follower.node.read_barrier = lambda _deadline, done, _reads=1: done(failure)
         assert (await follower.call("in-process", KV + "Put", OWN, "new")).code == "UNAVAILABLE"
         assert not follower.refusals
@@ -322,11 +322,11 @@ async def test_a_follower_that_cannot_learn_of_the_switch_does_not_call_a_token_
 
 async def test_a_follower_that_cannot_learn_of_a_reissued_credential_does_not_call_it_wrong():
     async with lagging(Mode.ON, NEW_TOKEN) as follower:
-        await follower.services.gatekeeper.catch_up()
-        known = follower.services.gatekeeper.caller(follower.context("new"))
+        await follower.services.access_controller.catch_up()
+        known = follower.services.access_controller.caller(follower.context("new"))
         for command in (RevokeToken(known.credential), NEW_TOKEN):
             follower.node.upstream.submit(As(RECOVERY, command), inf, lambda _: None)
-        failure = Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
+        failure = RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, "too slow")
         follower.node.read_barrier = lambda _deadline, done, _reads=1: done(failure)
         assert (await follower.call("in-process", KV + "Put", OWN, "new")).code == "UNAVAILABLE"
         assert not follower.refusals
@@ -339,7 +339,7 @@ async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefl
         node.consensus.quorum_reachable = lambda: False
         node.environment.iterate()
         gateway = EtcdGateway(
-            closed.services.gatekeeper, LIGHT, RequestLimits(), takes_fences=False
+            closed.services.access_controller, LIGHT, RequestLimits(), takes_fences=False
         )
         gateway.submit(gateway.context("test", None, 30.0), Put(b"k", b"v"), outcomes.append)
         node.environment.advance(CATCH_UP_S + 1)
@@ -366,9 +366,9 @@ async def test_a_follower_keeps_a_refusal_that_arrives_before_the_start_of_the_d
     async with lagging(Mode.OFF, SetAccess(Mode.DRY_RUN)) as follower:
         assert (await follower.call("in-process", KV + "Put", OWN, "reader")).code == "OK"
         assert follower.node.machine.access.mode is Mode.OFF
-        await follower.services.gatekeeper.catch_up()
+        await follower.services.access_controller.catch_up()
         assert follower.node.machine.access.mode is Mode.DRY_RUN
-        (listed,), _ = follower.services.gatekeeper.refusals.listed()
+        (listed,), _ = follower.services.access_controller.refusals.listed()
         assert (listed.latest.user, listed.count) == ("reader", 1)
 
 
@@ -382,7 +382,7 @@ async def test_a_dry_run_lists_reads_and_writes_by_user_and_reason(monkeypatch):
             ("Get", b"app/k", "reader"),
         ]:
             assert (await closed.call("nghttp2", KV + name, {"key": key}, user)).code == "OK"
-        recorded = closed.services.gatekeeper.refusals
+        recorded = closed.services.access_controller.refusals
         listed, dropped = recorded.listed()
         assert [(it.latest.user, it.latest.missing, it.count) for it in listed] == [
             ("reader", Grant.of_key(Verb.WRITE, b"app/k"), 3),

@@ -7,12 +7,12 @@ from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Reason
 from kvraft.core.layouts import CodecError
 from kvraft.core.results import DeleteResult, Refused
-from kvraft.core.rights import NO_CREDENTIAL, Denial
+from kvraft.core.rights import NO_CREDENTIAL, AccessDenial
 from kvraft.replica.forwarding import Enforcing, ForwardReply, Report, decode, encode
 from kvraft.replica.mode_switch import closing_refusal, obstacles
 from kvraft.replica.outcomes import Answer
 
-LACKING = Denial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a", None))
+LACKING = AccessDenial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a", None))
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ from kvraft.core.commands import As, Outcome, Reason
 from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.frontends.http.etcd import PATHS
 from kvraft.node.in_memory import MemoryNode
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
 
@@ -471,7 +471,7 @@ async def test_a_change_is_recorded_although_its_client_has_left(store, lines):
 
 async def test_enabling_waits_for_the_first_reports_of_the_members(store, monkeypatch):
     await store.add_users()
-    silent = [Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "n2 has not reported")] * 3
+    silent = [RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "n2 has not reported")] * 3
     plain = store.node.submit
 
     def submit(command, deadline, done):

@@ -23,7 +23,7 @@ from kvraft.etcd import cluster_pb2, cluster_pb2_grpc
 from kvraft.formats.etcd_snapshot import TAIL_BYTES, backup_size
 from kvraft.problems import Code
 from kvraft.replica.forwarding import Report
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.reports import PeerReport
 
 pytestmark = pytest.mark.asyncio
@@ -132,7 +132,7 @@ async def test_a_removal_passes_the_safety_checks(http, monkeypatch):
     assert (last["code"], "only voter" in last["message"]) == (9, True)
 
     added = (await call(http, "cluster/member/add", **NEW))["member"]
-    silent = Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "no quorum afterwards")
+    silent = RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "no quorum afterwards")
     monkeypatch.setattr(node, "submit", lambda _command, _deadline, done: done(silent))
     monkeypatch.setattr("kvraft.api.native.members.RETRY_FOR_S", 0)
     refused = await call(http, "cluster/member/remove", ID=added["ID"])

@@ -8,7 +8,7 @@ import pytest
 from grpc_wire import FRONTENDS
 from scripted_node import LIGHT, ScriptedNode
 
-from kvraft.api.access.gatekeeper import Gatekeeper
+from kvraft.api.access.controller import AccessController
 from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.commands import LeaseKeepAlive
@@ -106,7 +106,7 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
 async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answered():
     node = ScriptedNode()
     node.form()
-    gateway = EtcdGateway(Gatekeeper(node), LIGHT, node.requests, takes_fences=True)
+    gateway = EtcdGateway(AccessController(node), LIGHT, node.requests, takes_fences=True)
     context, options = gateway.context("", None, None), ReadOptions(serializable=True)
     gateway.read(context, options, lambda _: None)
     node.script.append(Answer(LeaseResult(1, 1, 1), node.machine.revision + 1, 9))

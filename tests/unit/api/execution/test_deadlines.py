@@ -11,7 +11,7 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Put, Reason
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
@@ -84,7 +84,7 @@ async def test_the_answer_of_a_node_that_runs_out_of_time_arrives(wire: Wire) ->
 
     def late(command, deadline, done) -> None:
         left.extend([call.time_remaining(), deadline - node.now()])
-        done(Denied(Reason.DEADLINE, Outcome.UNKNOWN, "proposed, no answer yet"))
+        done(RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, "proposed, no answer yet"))
 
     node.submit = late
     call = wire.kv.Put(PUT, timeout=20.0)

@@ -14,7 +14,7 @@ from kvraft.api.execution.calls import Answering
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import Refused
-from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -115,7 +115,9 @@ async def test_a_stored_error_is_explained_by_its_reason(wire: Wire, reason, mes
 
 
 async def test_truncating_a_long_error_keeps_its_advice(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NO_SPACE, NOT_APPLIED, "x" * 3_000, advice="delete keys")]
+    wire.node.script = [
+        RequestFailure(Reason.NO_SPACE, NOT_APPLIED, "x" * 3_000, advice="delete keys")
+    ]
     failed = await failing(wire.kv.Put(put()))
     assert failed.message.endswith("xx; delete keys")
     assert len(failed.message) == 1_000
@@ -132,21 +134,25 @@ async def test_the_outcome_is_unknown_in_an_ended_session(wire: Wire) -> None:
 async def test_errors_of_the_node_have_their_status_codes(
     wire: Wire, reason, outcome, code, seen
 ) -> None:
-    wire.node.script = [Denied(reason, outcome, "lost it")]
+    wire.node.script = [RequestFailure(reason, outcome, "lost it")]
     failed = await failing(wire.kv.Put(put()))
     assert (failed.code, failed.info.reason) == (code, seen)
     assert failed.metadata["outcome"] == outcome.value
 
 
 async def test_the_error_has_the_leader_and_its_endpoint(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NOT_LEADER, NOT_APPLIED, "n1 does not lead", leader="n2")]
+    wire.node.script = [
+        RequestFailure(Reason.NOT_LEADER, NOT_APPLIED, "n1 does not lead", leader="n2")
+    ]
     failed = await failing(wire.kv.Put(put()))
     assert failed.metadata["leader"] == "n2"
     assert failed.metadata["leader_endpoint"] == "127.0.0.1:4389"
 
 
 async def test_a_leader_without_a_known_endpoint_is_named(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NOT_LEADER, NOT_APPLIED, "n1 does not lead", leader="n3")]
+    wire.node.script = [
+        RequestFailure(Reason.NOT_LEADER, NOT_APPLIED, "n1 does not lead", leader="n3")
+    ]
     failed = await failing(wire.kv.Put(put()))
     assert failed.metadata["leader"] == "n3"
     assert "leader_endpoint" not in failed.metadata
@@ -163,7 +169,7 @@ async def test_a_leader_without_a_known_endpoint_is_named(wire: Wire) -> None:
     ],
 )
 async def test_an_overloaded_node_says_when_to_retry(wire: Wire, reason, given, told) -> None:
-    wire.node.script = [Denied(reason, NOT_APPLIED, "later", retry_after_ms=given)]
+    wire.node.script = [RequestFailure(reason, NOT_APPLIED, "later", retry_after_ms=given)]
     failed = await failing(wire.kv.Put(put()))
     assert failed.metadata.get("retry_after_ms") == told
 
@@ -178,14 +184,16 @@ async def test_a_condition_that_fails_is_an_answer(wire: Wire) -> None:
 
 
 async def test_a_read_without_a_quorum_is_unavailable(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NO_QUORUM, NOT_APPLIED, "cut off", retry_after_ms=100)]
+    wire.node.script = [
+        RequestFailure(Reason.NO_QUORUM, NOT_APPLIED, "cut off", retry_after_ms=100)
+    ]
     failed = await failing(wire.kv.Get(kv_pb2.GetRequest(key=b"k")))
     assert (failed.code, failed.info.reason) == (StatusCode.UNAVAILABLE, "NO_QUORUM")
     assert failed.metadata == {"outcome": "NOT_APPLIED", "retry_after_ms": "100"}
 
 
 async def test_a_long_message_of_odd_characters_still_arrives(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NO_QUORUM, NOT_APPLIED, "\u00e4\n\x00" * 3_000)]
+    wire.node.script = [RequestFailure(Reason.NO_QUORUM, NOT_APPLIED, "\u00e4\n\x00" * 3_000)]
     failed = await failing(wire.kv.Put(put()))
     assert failed.info.reason == "NO_QUORUM"
     assert len(failed.message) == 1_000

@@ -13,7 +13,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import SERVICES, Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import LIVENESS, HealthService
-from kvraft.replica.outcomes import BarrierDone, Denied
+from kvraft.replica.outcomes import BarrierDone, RequestFailure
 
 pytestmark = pytest.mark.asyncio
 
@@ -56,8 +56,8 @@ async def test_a_node_without_a_leader_or_quorum_does_not_serve(wire: Wire, lose
     assert (await health(wire).Check(asked(KV))).status == NOT_SERVING
 
 
-NOT_READ = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum confirmed the read")
-CROWDED = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "too many reads")
+NOT_READ = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum confirmed the read")
+CROWDED = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "too many reads")
 
 
 async def test_a_node_that_receives_a_snapshot_does_not_serve_yet(wire: Wire) -> None:

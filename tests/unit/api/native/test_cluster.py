@@ -19,7 +19,7 @@ from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.replica.interface import StateHash
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 
 OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
@@ -135,7 +135,9 @@ async def test_a_node_that_has_not_joined_refuses_no_member_name(wire: Wire) -> 
 
 
 async def test_a_transfer_that_fails_says_why(wire: Wire) -> None:
-    wire.node.transfer = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2")
+    wire.node.transfer = RequestFailure(
+        Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2"
+    )
     failed = await failing(wire.cluster.TransferLeadership(cluster_pb2.TransferLeadershipRequest()))
     assert (failed.code, failed.metadata["leader"]) == (grpc.StatusCode.UNAVAILABLE, "n2")
 
@@ -148,7 +150,7 @@ async def test_hashes_and_who_is_missing(wire: Wire) -> None:
         ("n3", 9, 4, "ab"),
     ]
     assert list(answer.missing) == ["n2"]
-    wire.node.hashes = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")
+    wire.node.hashes = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")
     failed = await failing(wire.cluster.StateHash(cluster_pb2.StateHashRequest()))
     assert failed.info.reason == "NO_QUORUM"
 
@@ -219,8 +221,8 @@ async def backup_failure(wire: Wire):
 
 async def test_a_snapshot_that_cannot_be_taken(wire: Wire) -> None:
     wire.node.script = [
-        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority confirmed the read"),
-        Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, "disk full"),
+        RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority confirmed the read"),
+        RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, "disk full"),
     ]
     failed = await backup_failure(wire)
     assert (failed.code, failed.message) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "disk full")
@@ -334,6 +336,8 @@ async def test_an_upgrade_is_held_and_let_go(wire: Wire) -> None:
     for hold in (True, False):
         await wire.cluster.HoldUpgrade(cluster_pb2.HoldUpgradeRequest(hold=hold))
         assert wire.node.holds is hold
-    wire.node.script = [Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2")]
+    wire.node.script = [
+        RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n1 does not lead", "n2")
+    ]
     failed = await failing(wire.cluster.HoldUpgrade(cluster_pb2.HoldUpgradeRequest()))
     assert (failed.code, failed.metadata["leader"]) == (grpc.StatusCode.UNAVAILABLE, "n2")

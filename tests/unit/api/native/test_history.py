@@ -10,7 +10,7 @@ from grpc_wire import Wire, failing
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import PAST_READ_STEPS
 from kvraft.core.machine import StateMachine
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -135,7 +135,7 @@ async def test_a_serializable_read_says_how_old_the_state_may_be(wire: Wire) -> 
 
 
 async def test_a_state_of_unknown_age_is_no_answer_without_a_quorum(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody there")]
+    wire.node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody there")]
     failed = await failing(get(wire, consistency=SERIALIZABLE, max_age_ms=500))
     assert failed.info.reason == "NO_QUORUM"
     assert not (await get(wire, consistency=SERIALIZABLE)).HasField("entry")

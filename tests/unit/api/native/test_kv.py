@@ -6,7 +6,7 @@ from grpc_wire import Wire, failing
 
 from kvraft.consensus.interface import ServingFloor
 from kvraft.core.commands import CompareAndSet, Delete, DeleteRange, Expect, Outcome, Put, Reason
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -106,7 +106,9 @@ async def test_a_read_of_a_future_revision_is_refused(wire: Wire, consistency) -
 
 async def test_a_node_that_has_never_caught_up_answers_no_read(wire: Wire) -> None:
     wire.node.serving.is_current, wire.node.serving_floor = False, ServingFloor()
-    wire.node.script = [Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, "no barrier has passed")]
+    wire.node.script = [
+        RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, "no barrier has passed")
+    ]
     failed = await failing(wire.kv.Get(kv_pb2.GetRequest(key=b"k", consistency=SERIALIZABLE)))
     assert (failed.code, failed.info.reason) == (StatusCode.UNAVAILABLE, "NO_QUORUM")
 

@@ -9,7 +9,7 @@ from grpc_wire import Wire, failing, failure_of
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -128,9 +128,12 @@ async def ended_by(stream) -> list[lease_pb2.KeepAliveResponse]:
 @pytest.mark.parametrize(
     ("denied", "code"),
     [
-        (Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off"), grpc.StatusCode.UNAVAILABLE),
         (
-            Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "leadership lost"),
+            RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off"),
+            grpc.StatusCode.UNAVAILABLE,
+        ),
+        (
+            RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "leadership lost"),
             grpc.StatusCode.UNAVAILABLE,
         ),
     ],
@@ -180,7 +183,7 @@ async def test_no_stream_leaves_an_exception_that_nobody_retrieves(wire: Wire) -
     await stream.write(b"\xff")
     done = await answers.get()
     await wire.cluster.Status(cluster_pb2.StatusRequest())  # came behind the broken request
-    done(Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off"))
+    done(RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off"))
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await stream.read()
     assert failure_of(caught.value).info.reason == "NO_QUORUM"

@@ -10,7 +10,7 @@ from grpc_wire import Failed, Wire, failing, failure_of
 from scripted_node import ScriptedNode
 
 from kvraft.core.commands import Acquire, Confirm, LeaseGrant, LockMode, Outcome, Reason, Release
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2, lock_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
@@ -150,12 +150,12 @@ async def test_a_grant_that_was_sent_is_kept(wire: Wire) -> None:
     ("denied", "code", "outcome"),
     [
         (
-            Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody"),
+            RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody"),
             StatusCode.UNAVAILABLE,
             "NOT_APPLIED",
         ),
         (
-            Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "lost"),
+            RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "lost"),
             StatusCode.UNAVAILABLE,
             "UNKNOWN",
         ),

@@ -13,7 +13,7 @@ from scripted_node import ScriptedNode
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.outcomes import BarrierDone, Denied
+from kvraft.replica.outcomes import BarrierDone, RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -128,7 +128,7 @@ async def test_reads_of_one_message_that_ask_for_the_same_wait_together(
     assert asked == [2, 1]
     assert [key for key, each in sorted(replies.items()) if each.HasField("get")] == [1, 3, 4, 5]
 
-    node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody answers")]
+    node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody answers")]
     await pipe.send(get(6), get(7))
     replies = await pipe.receive(2)
     assert {info_of(each.error).reason for each in replies.values()} == {"NO_QUORUM"}
@@ -139,7 +139,7 @@ async def test_a_failed_call_says_what_a_unary_one_does(
     node: ScriptedNode, wire: Wire, pipe: Pipe
 ) -> None:
     text = "n2 leads"
-    denied = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, "n2", retry_after_ms=7)
+    denied = RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, "n2", retry_after_ms=7)
     node.script = [denied, denied]
     alone = await failing(wire.kv.Put(kv_pb2.PutRequest(key=b"k", value=b"v")))
     await pipe.send(put(1))

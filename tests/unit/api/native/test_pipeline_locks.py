@@ -9,7 +9,7 @@ from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason, Release
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -128,7 +128,7 @@ async def test_a_node_that_stops_ends_each_waiting_acquire(pipe: Pipe, node: Scr
 
 
 async def test_a_place_that_is_refused(pipe: Pipe, node: ScriptedNode) -> None:
-    node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")]
+    node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")]
     await pipe.send(acquire(1))
     assert reason((await pipe.receive(1))[1]) == "NO_QUORUM"
     node.locks.stop("going", "n2")

@@ -14,13 +14,13 @@ from kvraft.api.execution.calls import AcquireCall, CommandCall
 from kvraft.api.native.pipeline import NEW_WORK
 from kvraft.api.services import Services
 from kvraft.core.commands import Command, Outcome, Reason
-from kvraft.replica.outcomes import Denied, Done
+from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.traits import may_pass
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 
 pytestmark = pytest.mark.asyncio
 
-CROWDED = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "1500 wait", retry_after_ms=310)
+CROWDED = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "1500 wait", retry_after_ms=310)
 
 
 @pytest.fixture
@@ -84,7 +84,9 @@ async def test_each_refused_call_has_its_reason(node: ScriptedNode, pipe: Pipe) 
     node.overloaded = CROWDED
     await pipe.send(put(1))
     assert (await pipe.receive(1))[1].error.message == "1500 wait"
-    node.overloaded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "now 9", retry_after_ms=310)
+    node.overloaded = RequestFailure(
+        Reason.OVERLOAD, Outcome.NOT_APPLIED, "now 9", retry_after_ms=310
+    )
     await pipe.send(put(2))
     assert (await pipe.receive(1))[2].error.message == "now 9"
 

@@ -14,7 +14,7 @@ from scripted_node import ScriptedNode
 from kvraft.api.services import Services
 from kvraft.core.commands import LeaseGrant, Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import WatchHub
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 
@@ -138,7 +138,7 @@ async def test_a_watch_without_a_start_begins_after_a_read_barrier(wire: Wire) -
 
 
 async def test_a_watch_that_no_quorum_confirms_is_refused(wire: Wire) -> None:
-    wire.node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "alone")]
+    wire.node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "alone")]
     failed = await Watching(wire, prefix=b"").failed()
     assert (failed.code, failed.info.reason) == (StatusCode.UNAVAILABLE, "NO_QUORUM")
     assert len(wire.node.watches) == 0

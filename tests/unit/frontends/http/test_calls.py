@@ -16,7 +16,7 @@ from kvraft.api.common.errors import STATUS
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.frontends.http.server import HANDOVER_RETRIES
 from kvraft.frontends.metadata import DETAILS_KEY
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -114,8 +114,10 @@ async def test_every_unary_method_is_compared(http):
 
 async def test_an_error_has_all_details_that_grpc_gives(http):
     http.node.script = [
-        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody is there", retry_after_ms=1_500),
-        Denied(Reason.NOT_LEADER, Outcome.UNKNOWN, "it was proposed", "n2"),
+        RequestFailure(
+            Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody is there", retry_after_ms=1_500
+        ),
+        RequestFailure(Reason.NOT_LEADER, Outcome.UNKNOWN, "it was proposed", "n2"),
     ]
     told = await http.ask("PUT", "/v1/kv/a", "1")
     assert (told.status, told.headers["retry-after"]) == (503, "2")
@@ -133,16 +135,16 @@ async def test_an_error_has_all_details_that_grpc_gives(http):
     ("reason", "header"), [(Reason.NO_QUORUM, "close"), (Reason.OVERLOAD, None)]
 )
 async def test_only_a_node_without_a_quorum_ends_the_connection(http, reason, header):
-    http.node.script = [Denied(reason, Outcome.NOT_APPLIED, "refused")]
+    http.node.script = [RequestFailure(reason, Outcome.NOT_APPLIED, "refused")]
 
     assert (await http.ask("PUT", "/v1/kv/a", "1")).headers.get("connection") == header
 
 
 async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http):
     http.node.script = [
-        Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, "n2 is shutting down"),
-        Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n2 is not the leader"),
-        Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader", retry_after_ms=20),
+        RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, "n2 is shutting down"),
+        RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n2 is not the leader"),
+        RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader", retry_after_ms=20),
     ]
 
     assert (await http.ask("PUT", "/v1/kv/a", "1")).status == 201
@@ -150,7 +152,9 @@ async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http):
 
 @pytest.mark.parametrize("reason", STATUS)
 async def test_every_reason_has_a_status(http, reason):
-    http.node.script = (HANDOVER_RETRIES + 1) * [Denied(reason, Outcome.NOT_APPLIED, "so it is")]
+    http.node.script = (HANDOVER_RETRIES + 1) * [
+        RequestFailure(reason, Outcome.NOT_APPLIED, "so it is")
+    ]
     told = await http.ask("PUT", "/v1/kv/a", "1")
     assert (told.json["reason"], 400 <= told.status < 600) == (reason.value, True)
     assert (told.status == 500) == (reason is Reason.CORRUPT)

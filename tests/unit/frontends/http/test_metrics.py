@@ -24,7 +24,7 @@ from kvraft.core.commands import Outcome, Put, Reason, Release
 from kvraft.frontends.http import metrics
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
 from kvraft.problems import Code
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import Kind as Watched
 from kvraft.replica.watches import WatchSpec
 from kvraft.v1 import kv_pb2
@@ -243,15 +243,18 @@ async def test_each_kind_of_a_pipeline_has_a_method():
     assert {type(request) for request in REQUESTS.values()} <= METHODS.keys()
 
 
-def unknown(text: str) -> Denied:
-    return Denied(Reason.DEADLINE, Outcome.UNKNOWN, text)
+def unknown(text: str) -> RequestFailure:
+    return RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text)
 
 
 async def test_refused_requests_are_counted_with_the_reason(http, wire):
     pipe = Pipe(wire)
 
     async def ask():
-        http.node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "alone"), unknown("late")]
+        http.node.script = [
+            RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "alone"),
+            unknown("late"),
+        ]
         await http.json("KVService/Put", {"key": "YQ=="})
         await http.json("KVService/Put", {"key": "YQ=="})
         await http.json("KVService/Put", {"key": ""})
@@ -268,7 +271,7 @@ async def test_refused_requests_are_counted_with_the_reason(http, wire):
 
 async def test_requests_refused_unread_are_counted_too(http, wire):
     pipe = Pipe(wire)
-    http.node.overloaded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "full")
+    http.node.overloaded = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "full")
 
     async def ask():
         await pipe.send(*(Call(id=number, put=REQUESTS["put"]) for number in range(1, 6)))

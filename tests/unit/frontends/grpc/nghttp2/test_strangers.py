@@ -289,7 +289,7 @@ async def test_the_address_that_holds_the_most_gives_way_and_is_audited():
             lines.append((fields["event"], fields["address"], fields["count"], is_frequent))
 
     async with site() as node:
-        node.services.gatekeeper.audit = Audit(Sink())
+        node.services.access_controller.audit = Audit(Sink())
         for port, host in enumerate(["192.0.2.1"] * 2 + ["192.0.2.2"] * 100):
             node.strangers.call(f"{host}:{port}", ABSENT, lambda port=port: evicted.append(port))
         node.strangers.call("192.0.2.2:1", Credential.of_token(token("editor").encode()), None)

@@ -12,18 +12,18 @@ from math import inf
 from typing import Final, Protocol
 
 from kvraft.api.access.audit import Audit, Value
-from kvraft.api.access.refusals import Refusal, Refusals
+from kvraft.api.access.refusals import DeniedRequest, Refusals
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, denied_error
+from kvraft.api.common.errors import CallError, failure_error
 from kvraft.api.common.needs import ANY_USER, PUBLIC, START
 from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
 from kvraft.core.commands import Command, Outcome, Reason
 from kvraft.core.results import Refused
-from kvraft.core.rights import NO_CREDENTIAL, Denial, Rights
+from kvraft.core.rights import NO_CREDENTIAL, AccessDenial, Rights
 from kvraft.core.versions import ACCESS_SINCE
-from kvraft.replica.credentials import Credential, LoginKind, Need, Permit
+from kvraft.replica.credentials import Credential, LoginKind, Permit, Requirement
 from kvraft.replica.interface import Node
-from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
+from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.retries import Cancellable
 from kvraft.replica.serving import LOCKED
 
@@ -47,7 +47,7 @@ class Attempts(Protocol):
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
 
 
-class Gatekeeper:
+class AccessController:
     """Judges the credentials and rights of one node's clients."""
 
     def __init__(
@@ -58,7 +58,7 @@ class Gatekeeper:
         self.refusals = Refusals(lambda: node.mode_index)
         self.audit = audit or Audit()
         self.refusals.listeners.append(self.audit.on_refusal)
-        self._reported: tuple[float, Need | None] = (-inf, None)
+        self._reported: tuple[float, Requirement | None] = (-inf, None)
         self._recovery_logged_at, self._recovery_uses = -inf, 0
 
     @property
@@ -78,11 +78,11 @@ class Gatekeeper:
         """Return the caller's rights in this node's present state, regardless of the mode."""
         return context.credential.rights(self.node.machine.access, self.node.unix_ms)
 
-    def would_refuse(self, context: RequestContext, need: Need) -> bool:
+    def would_refuse(self, context: RequestContext, need: Requirement) -> bool:
         """Return whether this node's present state refuses a request. Nothing is recorded."""
         return self.mode is Mode.ON and self._denial(context, need) is not None
 
-    def check(self, context: RequestContext, need: Need) -> None:
+    def check(self, context: RequestContext, need: Requirement) -> None:
         """Raise CallError if this node's present state refuses a request. A dry run only records.
 
         The state must be current. Otherwise use `require`, which never refuses wrongly.
@@ -95,9 +95,9 @@ class Gatekeeper:
             self._reported = (context.received_at, need)  # a call can check its need repeatedly
             self.report(context, denial)
         if mode is Mode.ON:
-            raise denied_error(denied_for(context, denial.refused))
+            raise failure_error(denied_for(context, denial.refused))
 
-    def check_local(self, context: RequestContext, need: Need) -> None:
+    def check_local(self, context: RequestContext, need: Requirement) -> None:
         """Like `check`, for a read that no quorum has confirmed."""
         self.check(context, need)
         node = self.node
@@ -111,7 +111,7 @@ class Gatekeeper:
             advice = "use another node, or this node's recovery token"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
-    async def require(self, context: RequestContext, need: Need) -> None:
+    async def require(self, context: RequestContext, need: Requirement) -> None:
         """Raise CallError unless the caller may make a call that needs no quorum by itself.
 
         A grant is checked against the current rights if a quorum confirms them promptly, and
@@ -121,19 +121,21 @@ class Gatekeeper:
         is_exempt = need in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
         if not (is_exempt or node.serving.has_caught_up):
             if (failure := await self.catch_up()) is not None:
-                raise denied_error(not_caught_up(node.name, failure))
+                raise failure_error(not_caught_up(node.name, failure))
         elif node.machine.access.revision or self.mode is Mode.ON:
             is_refused = self.would_refuse(context, need)
             if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
                 failure = await self.catch_up()
                 may_be_user = context.credential.proofs or need is PUBLIC  # such as a login
                 if failure is not None and is_refused and may_be_user:
-                    raise denied_error(unverified(failure))
+                    raise failure_error(unverified(failure))
         self.check(context, need)
 
-    async def catch_up(self) -> Denied | None:
+    async def catch_up(self) -> RequestFailure | None:
         """Wait briefly for the latest changes of rights. Return the error if that fails."""
-        caught_up: asyncio.Future[Denied | None] = asyncio.get_running_loop().create_future()
+        caught_up: asyncio.Future[RequestFailure | None] = (
+            asyncio.get_running_loop().create_future()
+        )
         self.node.read_barrier(self.node.now() + CATCH_UP_S, caught_up.set_result)
         return await asyncio.shield(caught_up)
 
@@ -147,7 +149,9 @@ class Gatekeeper:
         """Return what the replica needs to check an open stream again."""
         return Permit(context.credential, partial(self.report, context))
 
-    def report(self, context: RequestContext, denial: Denial, answer: Answer | None = None) -> None:
+    def report(
+        self, context: RequestContext, denial: AccessDenial, answer: Answer | None = None
+    ) -> None:
         """Record a refusal by this node's present state, or the refusal of a command in `answer`.
 
         A follower can receive the answer before it has applied the mode that the command met.
@@ -161,7 +165,9 @@ class Gatekeeper:
             is_dry_run, index = answer.result != answer.denial.refused, answer.index
         where = (context.caller, context.method)
         self.refusals.add(
-            Refusal(user, *where, refused.reason, refused.message, denial.need, is_dry_run, index)
+            DeniedRequest(
+                user, *where, refused.reason, refused.message, denial.need, is_dry_run, index
+            )
         )
 
     def recovering(self, address: str) -> Credential:
@@ -178,7 +184,7 @@ class Gatekeeper:
             )
         return self.recovery._replace(is_recovery=True)
 
-    def _denial(self, context: RequestContext, need: Need) -> Denial | None:
+    def _denial(self, context: RequestContext, need: Requirement) -> AccessDenial | None:
         if self.node.serving.is_locked and not context.credential.is_recovery:
             return LOCKED
         if need is PUBLIC:
@@ -186,27 +192,27 @@ class Gatekeeper:
         return context.credential.denial(self.node.machine, need, self.node.unix_ms)
 
 
-def denied_for(context: RequestContext, refused: Refused) -> Denied:
+def denied_for(context: RequestContext, refused: Refused) -> RequestFailure:
     """Return the error for a refusal. Its details say which kind of credential was judged."""
     more = {"credential": context.credential.kind}
-    return Denied(refused.reason, Outcome.NOT_APPLIED, refused.message, more=more)
+    return RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message, more=more)
 
 
-def unverified(failure: Denied) -> Denied:
+def unverified(failure: RequestFailure) -> RequestFailure:
     """Return the error for a request that only a lagging node's state would refuse."""
     return _after("cannot check the credential against the current rights", failure)
 
 
-def not_caught_up(node: str, failure: Denied) -> Denied:
+def not_caught_up(node: str, failure: RequestFailure) -> RequestFailure:
     """Return the error for a request that waited in vain for the node's first read barrier."""
     return _after(f"{node} serves no data until it has caught up with its cluster", failure)
 
 
-def _after(what: str, failure: Denied) -> Denied:
+def _after(what: str, failure: RequestFailure) -> RequestFailure:
     """Return the error of a failed read barrier, in a form that makes clients try another node."""
     reason = Reason.NO_QUORUM if failure.reason is Reason.DEADLINE else failure.reason
     text = f"{what}: {failure.message}"
-    return Denied(reason, Outcome.NOT_APPLIED, text, failure.leader, failure.retry_after_ms)
+    return RequestFailure(reason, Outcome.NOT_APPLIED, text, failure.leader, failure.retry_after_ms)
 
 
 class Submission:
@@ -227,7 +233,7 @@ class Submission:
 
     def __init__(  # noqa: PLR0917 - the last three are the arguments of `Node.submit`
         self,
-        keeper: Gatekeeper,
+        keeper: AccessController,
         attempts: Attempts,
         context: RequestContext,
         command: Command,
@@ -238,7 +244,7 @@ class Submission:
         self._command, self._deadline, self._done = command, deadline, done
         self._pending: Cancellable | None = None
         self._is_cancelled = self._is_current = False
-        self._failure: Denied | None = None
+        self._failure: RequestFailure | None = None
         self._attempt()
 
     def cancel(self) -> None:
@@ -246,7 +252,7 @@ class Submission:
         if self._pending is not None:
             self._pending.cancel()
 
-    def _attempt(self, failure: Denied | None = None) -> None:
+    def _attempt(self, failure: RequestFailure | None = None) -> None:
         """`failure` is the error with which the node has failed to catch up."""
         node, credential, command = self._keeper.node, self._context.credential, self._command
         machine = node.machine
@@ -277,12 +283,12 @@ class Submission:
         deadline = min(self._deadline, self._keeper.node.now() + CATCH_UP_S)
         self._attempts.read_barrier(deadline, self._on_caught_up)
 
-    def _on_caught_up(self, failure: Denied | None) -> None:
+    def _on_caught_up(self, failure: RequestFailure | None) -> None:
         self._failure = failure
         if not self._is_cancelled:
             self._attempt(failure)
 
-    def _refuse(self, failure: Denied | None) -> None:
+    def _refuse(self, failure: RequestFailure | None) -> None:
         keeper, context = self._keeper, self._context
         if failure is not None and context.credential.proofs:
             self._done(unverified(failure))
@@ -293,7 +299,7 @@ class Submission:
         keeper.report(context, denial)
         self._done(denied_for(context, denial.refused))
 
-    def _on_outcome(self, outcome: Answer | Denied) -> None:
+    def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
         if outcome.__class__ is not Answer or (denial := outcome.denial) is None:
             self._done(outcome)
             return
