@@ -51,6 +51,7 @@ def test_replica_imports_nothing_that_does_io(path: Path) -> None:
         "kvraft.consensus.interface",
         "kvraft.formats.printable",
         "kvraft.problems",
+        "kvraft.scheduler",
     )
 
     assert foreign(path, CORE_MAY_IMPORT, own) == set()

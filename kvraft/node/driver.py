@@ -24,6 +24,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
+from kvraft.scheduler import Scheduler
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 
@@ -70,7 +71,8 @@ class Driver:
         self.now = platforms.suspend_aware_clock()
         self.random, self.unix_time = random.random, time.time
         self.event = log_event
-        self._loop = asyncio.get_running_loop()
+        self._loop = loop = asyncio.get_running_loop()
+        self.scheduler = Scheduler(time.monotonic, loop.call_soon, loop.call_later)
         self._tick_s = tick_ms / 1000
         self._awake = False
         self._stopped = False

@@ -57,6 +57,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
+from kvraft.scheduler import Scheduler
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 logger = logging.getLogger("kvraft")
@@ -183,7 +184,8 @@ class InMemoryEnvironment:
     def __init__(self, replica: Replica, log: Log) -> None:
         self.random, self.unix_time = random.random, time.time
         self._log = log
-        self._loop = asyncio.get_running_loop()
+        self._loop = loop = asyncio.get_running_loop()
+        self.scheduler = Scheduler(time.monotonic, loop.call_soon, loop.call_later)
         self._mark = (0.0, time.monotonic())
         """The pair (store time, `time.monotonic()`) as of the last timer tick."""
         self._awake = self._stopped = False

@@ -17,6 +17,7 @@ from kvraft.replica.retries import Retries
 from kvraft.replica.serving import Serving
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
+from kvraft.scheduler import Scheduler
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,7 @@ class Node(Protocol):
     """The name of the leader, or None if this node knows no leader."""
     leader_term: int
     """The newest term in which this node has known a leader since it started; otherwise 0."""
+    scheduler: Scheduler
     serving: Serving
     """Decides when `machine` may be served without a read barrier, and under which access mode."""
     watches: WatchHub

@@ -98,6 +98,7 @@ from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.watches import Alarm, WatchHub
+from kvraft.scheduler import Scheduler
 
 # -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
 #
@@ -195,6 +196,8 @@ class Readers:
 class Environment(Alarm, Protocol):
     """The clock, random numbers, event loop and files that the replica uses."""
 
+    scheduler: Scheduler
+
     def unix_time(self) -> float:
         """Return the wall-clock time in seconds. It can jump, so it must not measure durations."""
         ...
@@ -251,7 +254,7 @@ class Replica:
         - `requires_access`: whether the node runs with `--require-access-control`.
         """
         self.name = name
-        self.now = environment.now
+        self.now, self.scheduler = environment.now, environment.scheduler
         self.mode_index, self._mode = 0, Mode.OFF
         self.is_peer_port_open = False
         """Whether other hosts can connect to the peer port without a node's certificate."""

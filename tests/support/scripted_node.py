@@ -4,6 +4,8 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping
 
+from scheduling import loop_scheduler
+
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role, ServingFloor
 from kvraft.core.commands import Bootstrap, Command, Entry, Member
@@ -53,6 +55,7 @@ class ScriptedNode:
 
     def __init__(self, name: str = "n1") -> None:
         self.name = name
+        self.scheduler = loop_scheduler()
         self.machine = StateMachine()
         self.serving_floor = ServingFloor()
         self.serving = Serving(self, lambda: self.machine, requires_access=False)

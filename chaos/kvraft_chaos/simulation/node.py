@@ -35,6 +35,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.interface import BackupReader
+from kvraft.scheduler import Scheduler as NodeScheduler
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.node_metadata import NodeMetadata, read_metadata
@@ -150,6 +151,7 @@ class Process:
         """Returns a uniform random number in [0, 1)."""
         self.wake = node.wake
         """Requests an event loop iteration."""
+        self.scheduler = NodeScheduler(self.now, lambda step: self._after(0.0, step), self._after)
         self._network = node.shared.network
         self._seen_commit = self._seen_term_led = self._seen_length = -1
         self._seen_history: object = None

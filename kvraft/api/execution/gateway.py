@@ -63,7 +63,7 @@ class Gateway:
         self._serving = node.serving
         self.access_controller = access_controller or AccessController(node)
         self._limits = limits
-        self.now = node.now
+        self.now, self.scheduler = node.now, node.scheduler
         self.endpoints = node.endpoints
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""

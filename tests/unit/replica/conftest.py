@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from lock_hub_harness import LockHubHarness, acquire
+from scheduling import ManualLoop
 
 from kvraft.consensus.interface import (
     Applied,
@@ -165,6 +166,8 @@ class FakeRuntime:
         self.woken = 0
         self.events: list[str] = []
         self.step = 0.0
+        self.loop = ManualLoop(lambda: self.time)
+        self.scheduler = self.loop.scheduler
 
     def now(self) -> float:
         self.time += self.step

@@ -1,0 +1,308 @@
+"""Decides what a node's thread runs next, so that no work can delay Raft's heartbeats.
+
+Each event loop iteration has one time budget, and each priority class has a share of it. Consensus
+runs first and has no limit. The other classes follow in their order, each until its share is used
+up, so no class starves. A class that overruns its share repays the excess in later iterations.
+
+Within a class, steps run in their order of arrival, and so do tasks. A caller's requests stay in
+order because its connection or stream has only one step or task waiting at a time.
+
+The scheduler does no I/O, and its clock and event loop are injected.
+"""
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable, Coroutine, Generator
+from enum import IntEnum
+from itertools import islice
+from math import inf
+from types import coroutine
+from typing import Any, Final, NamedTuple, TypeVar
+
+T = TypeVar("T")
+Step = Callable[[], object]
+
+
+class Priority(IntEnum):
+    """The classes of work, in the order in which an iteration runs them."""
+
+    CONSENSUS = 0
+    """Proposing, replicating and applying log entries, and Raft's timers."""
+    LIGHT = 1
+    """Clients with a few cheap calls. This class also gets the shares of idle classes."""
+    HEAVY = 2
+    """Clients with many or expensive calls."""
+    BULK = 3
+    """Long responses, past events for watches, and large JSON conversions."""
+    HANDSHAKE = 4
+    """TLS handshakes of clients."""
+    STRANGER = 5
+    """Callers without a valid credential, when many of them share an address."""
+    BACKGROUND = 6
+    """Snapshots, state hashes, indexes and periodic checks."""
+
+
+BUDGET_S: Final = 0.02
+"""Time for all classes except consensus in one event loop iteration."""
+SHARES: Final = {
+    Priority.CONSENSUS: inf,
+    Priority.LIGHT: 0.3,
+    Priority.HEAVY: 0.3,
+    Priority.BULK: 0.1,
+    Priority.HANDSHAKE: 0.175,
+    Priority.STRANGER: 0.075,
+    Priority.BACKGROUND: 0.05,
+}
+"""Each class's fraction of the budget, which is also the longest slice of one step."""
+BACKGROUND_REST: Final = 2.0
+"""Background work rests for this multiple of the time that it has run. Otherwise a write would
+wait for it in each of the roughly ten iterations that the write needs.
+"""
+HEAVY_STEP_S: Final = 0.002
+"""A handler counts as heavy after it has run for this long without waiting."""
+FEW_TASKS: Final = 8
+"""Number of tasks that an iteration wakes in a class, in addition to twice as many as found time
+in the last iteration. Strangers get no more than this, because their steps cause work afterwards.
+"""
+
+
+class ClassUsage(NamedTuple):
+    """The totals of one priority class since the node started."""
+
+    spent_s: float
+    waited_s: float
+    waits: int
+
+
+class _Class:
+    """The waiting work of one priority class, with the times at which it began to wait."""
+
+    def __init__(self, share_s: float) -> None:
+        self.share_s = self.left_s = share_s
+        self.steps: deque[tuple[Step, float]] = deque()
+        self.tasks: OrderedDict[asyncio.Event, float] = OrderedDict()
+        self.resumed = 0
+        """Number of tasks that have found time since tasks were last woken."""
+        self.is_for_tasks = False
+        """Whether the next share belongs to the tasks, because the steps took most of the last."""
+        self.is_resting = False
+        self.spent_s = self.waited_s = 0.0
+        self.waits = 0
+
+
+class Scheduler:
+    """Runs the steps and resumes the tasks of one node."""
+
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        call_soon: Callable[[Step], object],
+        call_later: Callable[[float, Step], object],
+        budget_s: float = BUDGET_S,
+    ) -> None:
+        """`clock` measures work in seconds. If it stands still, no slice ever ends."""
+        self._clock, self._call_soon, self._call_later = clock, call_soon, call_later
+        self._budget_s = budget_s
+        self._classes = [_Class(SHARES[priority] * budget_s) for priority in Priority]
+        self._light = self._classes[Priority.LIGHT]
+        self._light.left_s = budget_s
+        self._strangers = self._classes[Priority.STRANGER]
+        self._background = self._classes[Priority.BACKGROUND]
+        self._running: _Class | None = None
+        """The class to which the time since `_since` is charged."""
+        self._since = 0.0
+        self._is_scheduled = False
+
+    # -- Callbacks
+
+    def soon(self, priority: Priority, step: Step) -> None:
+        """Call `step` once, when its class has time, and never before this method returns.
+
+        A long step works until `should_yield`, and then queues itself again. It continues in a
+        later iteration.
+        """
+        self._classes[priority].steps.append((step, self._clock()))
+        if not self._is_scheduled:
+            self._schedule()
+
+    def has_time(self) -> bool:
+        """Return whether a client's new work may `run` as LIGHT at once, without queueing."""
+        return self._light.left_s > 0 and not self._light.tasks
+
+    def run(self, priority: Priority, work: Callable[..., T], *args: Any) -> T:
+        """Call `work` now, and charge its time to a class."""
+        outer = self._running
+        self._switch(self._classes[priority])
+        try:
+            return work(*args)
+        finally:
+            self._switch(outer)
+
+    def should_yield(self) -> bool:
+        """Return whether the running step or task has used up its slice.
+
+        Ask only after making some progress. Code that the scheduler did not start has no slice.
+        """
+        if (running := self._running) is None:
+            return True
+        took_s = self._clock() - self._since
+        return took_s >= running.left_s or took_s >= running.share_s
+
+    def reserve(self, seconds: float) -> None:
+        """Shorten the running class's share by an estimate of the work that it causes later."""
+        (self._running or self._light).left_s -= seconds
+
+    # -- Coroutines
+
+    async def pause(self, priority: Priority) -> None:
+        """Wait for a `turn` if the running task has used up its slice."""
+        if self.should_yield():
+            await self.turn(priority)
+
+    async def turn(self, priority: Priority) -> None:
+        """Wait for a slice in a later iteration. The slice ends when the task next waits."""
+        own, woken = self._classes[priority], asyncio.Event()
+        own.tasks[woken] = queued_at = self._clock()
+        if not self._is_scheduled:
+            self._schedule()
+        try:
+            self._switch(None)
+            await woken.wait()
+            # Woken tasks run back to back, followed by `_iterate`, so each ends the previous slice.
+            self._switch(None)
+            while own.left_s <= 0:
+                woken.clear()
+                await woken.wait()
+                self._switch(None)
+        finally:
+            del own.tasks[woken]
+        self._running = own
+        own.resumed += 1
+        own.waits += 1
+        own.waited_s += self._since - queued_at
+
+    @coroutine
+    def pace(
+        self, handler: Coroutine[Any, Any, T], is_crowding: Callable[[], bool] = bool
+    ) -> Generator[Any, None, T]:
+        """Await a client's handler, but resume it only when there is time, and give it a slice.
+
+        One event can wake thousands of handlers: a read barrier, a write, or a disconnect. The
+        handler waits as a STRANGER while `is_crowding` returns True.
+        """
+        recent_s, awaits_turn = 0.0, False
+        error: BaseException | None = None
+        try:
+            while True:
+                try:
+                    if awaits_turn and error is None:
+                        pass
+                    elif is_crowding():
+                        yield from self.turn(Priority.STRANGER).__await__()
+                    elif self.has_time():
+                        self._switch(self._light)
+                    else:
+                        priority = Priority.LIGHT if recent_s < HEAVY_STEP_S else Priority.HEAVY
+                        yield from self.turn(priority).__await__()
+                except asyncio.CancelledError as cancelled:
+                    error = cancelled
+                    continue
+                began = self._clock() if awaits_turn else self._since
+                try:
+                    awaited = handler.send(None) if error is None else handler.throw(error)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+                finally:
+                    error, awaits_turn = None, self._running is None
+                    self._switch(None)
+                    # One cheap step does not make a heavy handler light.
+                    recent_s = max(self._since - began, recent_s * 3 / 4)
+                try:
+                    yield awaited
+                except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - passed on
+                    error = thrown
+        finally:
+            handler.close()
+
+    def usage(self) -> dict[Priority, ClassUsage]:
+        """Return how long each class has run and waited."""
+        return {
+            priority: ClassUsage(each.spent_s, each.waited_s, each.waits)
+            for priority, each in zip(Priority, self._classes, strict=True)
+        }
+
+    # -- One event loop iteration
+
+    def _switch(self, to: _Class | None) -> None:
+        now = self._clock()
+        if (running := self._running) is not None:
+            took_s = now - self._since
+            running.spent_s += took_s
+            running.left_s -= took_s
+        self._running, self._since = to, now
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        self._call_soon(self._iterate)
+
+    def _iterate(self) -> None:
+        if self._running is not None:
+            self._switch(None)
+        light = self._light
+        light.left_s = self._budget_s
+        for each in self._classes[Priority.HEAVY :]:
+            if each.left_s < each.share_s:  # the limit on debt excuses a pause of the process
+                each.left_s = each.share_s - min(max(-each.left_s, 0.0), self._budget_s)
+            if each.steps or each.tasks:
+                light.left_s -= each.share_s
+        try:
+            for each in self._classes:
+                if each.steps and each.left_s > 0 and not each.is_resting:
+                    self._run_steps(each)
+        finally:  # an exception in one step must not stop the others
+            self._prepare_next()
+
+    def _prepare_next(self) -> None:
+        self._is_scheduled = is_pending = False
+        for each in self._classes:
+            if (each.steps or each.tasks) and not each.is_resting:
+                is_pending = True
+                if each.tasks and each.left_s > 0:
+                    self._wake_tasks(each)
+        if is_pending:
+            self._schedule()
+
+    def _run_steps(self, own: _Class) -> None:
+        if own.is_for_tasks and own.tasks:
+            own.is_for_tasks = False
+            return
+        steps, before_s = own.steps, own.spent_s
+        self._switch(own)
+        try:
+            for _ in range(len(steps)):
+                step, queued_at = steps.popleft()
+                own.waits += 1
+                own.waited_s += self._since - queued_at
+                step()
+                self._switch(own)
+                if own.left_s <= 0:
+                    break
+        finally:
+            self._running = None
+        own.is_for_tasks = own.left_s < own.share_s / 2
+        if own is self._background and own.steps and own.spent_s > before_s:
+            own.is_resting = True
+            rest_s = min(own.spent_s - before_s, self._budget_s) * BACKGROUND_REST
+            self._call_later(rest_s, self._end_rest)
+
+    def _end_rest(self) -> None:
+        self._background.is_resting = False
+        if not self._is_scheduled:
+            self._schedule()
+
+    def _wake_tasks(self, own: _Class) -> None:
+        count = FEW_TASKS if own is self._strangers else FEW_TASKS + 2 * own.resumed
+        own.resumed = 0
+        for woken in islice(own.tasks, count):
+            woken.set()
