@@ -1,4 +1,4 @@
-"""Reads for etcd's API: ranges with their counts, and the parts of a reply that a result omits.
+"""Reads of ranges at a past moment, and the parts of an etcd reply that a result omits.
 
 These reads take the present keys and undo the later events. A reply to a command can therefore be
 completed on any node that has applied the command, as long as the history holds the events from the
@@ -22,8 +22,8 @@ from kvraft.core.commands import Reason
 from kvraft.core.etcd_commands import EtcdOperation, EtcdRange, EtcdTxn, EtcdWrite, bounds
 from kvraft.core.history import History, HistoryPoint
 from kvraft.core.keyspace import Keyspace, Record
-from kvraft.core.limits import RANGE_READ_EVENTS
-from kvraft.core.results import EtcdResult, Refused
+from kvraft.core.limits import PAGE_READ_KEYS, RANGE_READ_EVENTS, RANGE_READ_KEYS
+from kvraft.core.results import EtcdResult, KeyValue, Page, Refused
 
 Row = tuple[bytes, Record]
 """A key and its record: value, create_revision, mod_revision, version and lease_id."""
@@ -125,7 +125,7 @@ class RangeRead:
     def _undo(self, history: History, present: int) -> None:
         """Take note of some further events."""
         start, end, before = self._start, self._end, self._before
-        events, last = history.since(self._seen, RANGE_READ_EVENTS)
+        events, last = history.since(self._seen, RANGE_READ_EVENTS, (start, end))
         gone = []
         for key, old, new in events:
             if start <= key and (end is None or key < end):
@@ -151,3 +151,60 @@ class RangeRead:
             return cast("list[Row]", list(zip(keys, map(get, keys), strict=True)))
         found = [(key, before[key] if key in before else get(key)) for key in keys]
         return [(key, record) for key, record in found if record is not None]
+
+
+class PageRead:
+    """Reads one page of kvraft's own API at a past revision, through `State.read_past`.
+
+    A `RangeRead` undoes all events of its range before it returns a row. A page therefore reads its
+    range in windows, the first of which has only as many present keys as the page needs.
+    """
+
+    def __init__(
+        self,
+        start: bytes,
+        end: bytes | None,
+        revision: int,
+        *,
+        limit: int,
+        max_bytes: int,
+        keys_only: bool = False,
+    ) -> None:
+        assert limit >= 1, limit
+        self.entries: list[KeyValue] = []
+        self.more = False
+        self.size = 0
+        self._moment, self._end = HistoryPoint(revision), end
+        self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
+        self._window: RangeRead | None = None
+        self._window_keys = limit + 1
+        self._rest: bytes | None = start
+        """The start of the next window; None if no window follows."""
+
+    def read(self, history: History, live: Keyspace, present: int) -> bool:
+        """Do a bounded step, and return whether the page is complete.
+
+        The revision must not have been compacted.
+        """
+        if self._window is None or self._window.is_done:
+            start, end = self._rest, self._end
+            if start is None or (end is not None and end <= max(start, b"\0")):  # no key is empty
+                return True
+            self._rest = next(islice(live.between(start, end), self._window_keys, None), None)
+            self._window = RangeRead(start, self._rest or end or b"\0", self._moment)
+            self._window_keys = min(2 * self._window_keys, RANGE_READ_KEYS)
+        entries = self.entries
+        wanted = min(self._limit + 1 - len(entries), PAGE_READ_KEYS)
+        rows = self._window.read(history, live, present, wanted)
+        assert rows is not None, "the revision is retained"
+        for key, record in rows:
+            value = b"" if self._keys_only else record[0]
+            self.size += len(key) + len(value)
+            if entries and (len(entries) == self._limit or self.size > self._max_bytes):
+                self.more = True
+                return True
+            entries.append(KeyValue(key, value, *record[1:]))
+        return self._window.is_done and self._rest is None
+
+    def page(self) -> Page:
+        return Page(tuple(self.entries), self.more)

@@ -1,22 +1,15 @@
-"""The history: the events of each revision, and reads of the store at a past revision."""
+"""The history: the events of each revision, from which reads of past revisions are built."""
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from heapq import merge
 from itertools import chain, groupby, islice
 from operator import attrgetter, is_not, itemgetter
 from typing import NamedTuple
 
-from kvraft.core.keyspace import Keyspace, Record
-from kvraft.core.limits import (
-    HISTORY_CHUNK_BYTES,
-    HISTORY_EXTEND_EVENTS,
-    PAST_KEY_STEPS,
-    ApplyLimits,
-)
-from kvraft.core.results import KeyValue, Page
+from kvraft.core.keyspace import Record
+from kvraft.core.limits import HISTORY_CHUNK_BYTES, HISTORY_EXTEND_EVENTS, ApplyLimits
 
 # -- Columnar storage of events, in chunks that are freed whole
 # Events are stored in parallel arrays, which take 8 bytes per field instead of 100 bytes per tuple.
@@ -62,11 +55,9 @@ class Chunk:
     """A block of consecutive history events, with an index by key that is built on demand."""
 
     __slots__ = (
-        "_firsts",
-        "_indexed",
+        "_by_key",
         "_origin_starts",
         "_origins",
-        "_removed",
         "_unix_ms",
         "_user",
         "befores",
@@ -92,9 +83,7 @@ class Chunk:
         self.keys: list[bytes] = []
         self.befores: list[Record | None] = []
         self.records: list[Record | None] = []
-        self._firsts: dict[bytes, int] = {}
-        self._removed: list[bytes] = []
-        self._indexed = 0
+        self._by_key = array("I")
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -162,35 +151,25 @@ class Chunk:
             return event_bytes(self.keys[start], self.records[start], self.befores[start])
         return _bytes_of(self.keys[start:end], self.records[start:end], self.befores[start:end])
 
-    # -- Lookups, using an index that the first read builds
+    def replacements(
+        self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
+    ) -> Iterable["Replacement"]:
+        """Return the events with low <= offset < high, or at least those of a range of keys.
 
-    @property
-    def unindexed(self) -> int:
-        return len(self.keys) - self._indexed
-
-    def index(self) -> None:
-        start = self._indexed
-        if start == len(self.keys):
-            return
-        self._firsts = _firsts_of(self.keys, start) | self._firsts
-        gone = {key for key, record in zip(self.keys, self.records, strict=True) if record is None}
-        self._removed = sorted(gone)
-        self._indexed = len(self.keys)
-
-    def firsts(self, start: int) -> dict[bytes, int]:
-        """Return a read-only map from each key to its first event at or after offset `start`."""
-        return _firsts_of(self.keys, start) if start else self._firsts
-
-    def removed(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        """Iterate in order over the keys with start <= key < end that this chunk deletes."""
-        keys = self._removed
-        last = len(keys) if end is None else bisect_left(keys, end)
-        return map(keys.__getitem__, range(bisect_left(keys, start), last))
-
-
-def _firsts_of(keys: list[bytes], start: int) -> dict[bytes, int]:
-    offsets = range(len(keys) - 1, start - 1, -1)
-    return dict(zip(keys[: start - 1 if start else None : -1], offsets, strict=True))
+        The first call with a range sorts the chunk's keys, so that writes maintain no index.
+        """
+        keys, befores, records = self.keys, self.befores, self.records
+        if wanted is not None:
+            (start, end), key_at = wanted, keys.__getitem__
+            if len(self._by_key) < len(keys):
+                self._by_key = array("I", sorted(range(len(keys)), key=key_at))
+            by_key = self._by_key
+            first = bisect_left(by_key, start, key=key_at)
+            last = len(keys) if end is None else bisect_left(by_key, end, first, key=key_at)
+            if 2 * (last - first) < min(high, len(keys)) - low:
+                found = by_key[first:last]
+                return [(keys[at], befores[at], records[at]) for at in found if low <= at < high]
+        return zip(keys[low:high], befores[low:high], records[low:high], strict=True)
 
 
 def _bytes_of(
@@ -223,8 +202,7 @@ class HistoryView:
 # -- The history
 # To read a key at revision R, take the old value from the key's first event after R. If there is no
 # such event, take the current value. Unchanged keys thus need no history, and compaction just drops
-# the oldest events. To keep writes fast, the index of events by key is built by reads. The history
-# is identical on every node.
+# the oldest events. The history is identical on every node.
 
 
 _FIRST = attrgetter("first")
@@ -419,10 +397,14 @@ class History:
             seen += len(changes)
         return found
 
-    def since(self, moment: HistoryPoint, count: int) -> tuple[Iterator[Replacement], int | None]:
+    def since(
+        self, moment: HistoryPoint, count: int, keys: tuple[bytes, bytes | None] | None = None
+    ) -> tuple[Iterator[Replacement], int | None]:
         """Return the events after a retained moment: `count` events, and the rest of a revision.
 
         Also return the revision of the last of these events, or None if at most `count` are left.
+        With `keys`, most events outside that range are left out, and only each key's own events
+        stay in order.
         """
         first = self._position_behind(moment.revision) + moment.events
         end, last = self._end, None
@@ -430,11 +412,13 @@ class History:
             chunk = self._chunks[self._index_of(first + count - 1)]
             last = chunk.revisions[first + count - 1 - chunk.first]
             end = self._position_behind(last)
-        pieces = []
+        pieces: list[Iterable[Replacement]] = []
         for chunk in self._chunks[max(0, self._index_of(first)) : self._index_of(end - 1) + 1]:
-            part = slice(max(0, first - chunk.first), end - chunk.first)
-            columns = chunk.keys[part], chunk.befores[part], chunk.records[part]
-            pieces.append(zip(*columns, strict=True))
+            # The last chunk still grows, so its index would have to be built again and again.
+            wanted = None if chunk is self._chunks[-1] else keys
+            pieces.append(
+                chunk.replacements(max(0, first - chunk.first), end - chunk.first, wanted)
+            )
         return chain.from_iterable(pieces), last
 
     def _events_from(self, position: int) -> Iterator[tuple[int, Chunk, int]]:
@@ -475,102 +459,3 @@ def _first_revision(chunk: Chunk) -> int:
 
 def _value_bytes(record: Record | None) -> int:
     return 0 if record is None else len(record[0])
-
-
-# -- Incremental reads at a past revision
-# Past revisions never change. A read of one can therefore pause while new writes are applied, and
-# resume later, unless the revision has been compacted in the meantime.
-
-
-_Indexes = list[tuple[dict[bytes, int], list[Record | None]]]
-
-
-class PastPage:
-    """Reads one page of keys at a past revision, in short steps that do not stall the node."""
-
-    def __init__(
-        self,
-        start: bytes,
-        end: bytes | None,
-        revision: int,
-        *,
-        limit: int,
-        max_bytes: int,
-        keys_only: bool = False,
-    ) -> None:
-        assert limit >= 1, limit
-        self.revision = revision
-        self.entries: list[KeyValue] = []
-        self.more = False
-        self._start = start
-        self._end = end
-        self._limit = limit
-        self._max_bytes = max_bytes
-        self._keys_only = keys_only
-        self._size = 0
-
-    def read(self, history: History, live: Keyspace, steps: int | None) -> bool:
-        """Continue reading the page, and return whether it is complete.
-
-        `steps` limits the work of this call; None means no limit. The first calls may only build
-        the history's index and read no keys. The requested revision must not have been compacted.
-        """
-        chunks, offset = history.behind(self.revision)
-        for chunk in chunks:
-            if steps is not None and chunk.unindexed:
-                if steps <= 0:
-                    return False
-                steps -= chunk.unindexed
-            chunk.index()
-        indexes = _indexes(chunks, offset)
-        for key in _keys(live, chunks, self._start, self._end):
-            if self._take(key, _record(key, indexes, live)):
-                return True
-            if steps is not None:
-                steps -= PAST_KEY_STEPS + len(chunks)
-                if steps <= 0:
-                    self._start = key + b"\0"
-                    return False
-        return True
-
-    def _take(self, key: bytes, record: Record | None) -> bool:
-        """Add a key to the page if it existed at the revision; return whether the page is full."""
-        if record is None:
-            return False
-        value = b"" if self._keys_only else record[0]
-        self._size += len(key) + len(value)
-        is_full = len(self.entries) == self._limit or self._size > self._max_bytes
-        if is_full and self.entries:
-            self.more = True
-            return True
-        self.entries.append(KeyValue(key, value, *record[1:]))
-        return False
-
-    def page(self) -> Page:
-        return Page(tuple(self.entries), self.more)
-
-
-def _indexes(chunks: list[Chunk], offset: int) -> _Indexes:
-    if not chunks:
-        return []
-    first, *others = chunks
-    return [
-        (first.firsts(offset), first.befores),
-        *((each.firsts(0), each.befores) for each in others),
-    ]
-
-
-def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) -> Iterator[bytes]:
-    last: bytes | None = None
-    for key in merge(live.between(start, end), *(each.removed(start, end) for each in chunks)):
-        if key != last:
-            last = key
-            yield key
-
-
-def _record(key: bytes, indexes: _Indexes, live: Keyspace) -> Record | None:
-    for firsts, befores in indexes:
-        offset = firsts.get(key)
-        if offset is not None:
-            return befores[offset]
-    return live.get(key)

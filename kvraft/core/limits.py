@@ -270,6 +270,8 @@ COMPARED_BYTES = 1_024
 """Comparing this many bytes of a value takes no longer than looking up one key."""
 RANGE_READ_KEYS = 2_000
 """Default number of keys that one step of a `RangeRead` returns (under 1 ms)."""
+PAGE_READ_KEYS = 256
+"""Number of keys that one step of a `PageRead` adds to its page (under 1 ms)."""
 RANGE_READ_EVENTS = 5_000
 """Number of events that one step of a `RangeRead` examines (1 to 2 ms)."""
 
@@ -300,14 +302,6 @@ freed faster (0.4 ms at this size), but a read at a past revision must then sear
 
 HISTORY_EXTEND_EVENTS = 512
 """Maximum number of events added to the history in one step, so that its blocks stay small."""
-
-PAST_KEY_STEPS = 20
-"""Estimated cost of reading one key at a past revision, in work units of about 0.1 us. Each block
-of the history that must be searched costs one more unit.
-"""
-
-PAST_READ_STEPS = 10_000
-"""Work that a read at a past revision does before it yields to the event loop (1 to 2 ms)."""
 
 
 class Amounts(NamedTuple):

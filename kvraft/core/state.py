@@ -22,14 +22,14 @@ from kvraft.core.commands import (
     SetInvariant,
 )
 from kvraft.core.deduplication import Deduplication
-from kvraft.core.etcd_reads import RangeRead, Row, Step, refuse_revision
+from kvraft.core.etcd_reads import PageRead, RangeRead, Row, Step, refuse_revision
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
-from kvraft.core.history import History, HistoryPoint, PastPage, Revision
+from kvraft.core.history import History, HistoryPoint, Revision
 from kvraft.core.history_search import Search, oldest_unix_ms, search
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.leases import Leases
-from kvraft.core.limits import PAST_READ_STEPS, RANGE_READ_KEYS, Amounts, ApplyLimits
+from kvraft.core.limits import RANGE_READ_KEYS, Amounts, ApplyLimits
 from kvraft.core.locks import (
     EndedLockRequests,
     LockChange,
@@ -329,18 +329,17 @@ class State:
         """The cluster time of the oldest event in the history, or None if the history is empty."""
         return self._history.oldest_ms()
 
-    def read_past(self, page: PastPage, steps: int | None = PAST_READ_STEPS) -> bool:
+    def read_past(self, page: PageRead) -> bool:
         """Read more of a page of keys at a past revision; return whether the page is complete.
 
         Between calls, the state may change or be replaced by a snapshot.
         """
-        return page.read(self._history, self._keyspace, steps)
+        return page.read(self._history, self._keyspace, self.revision)
 
     def get_at(self, key: bytes, revision: int) -> KeyValue | None:
         """Read a key at a past revision in a single step, without a bound on the work."""
-        page = PastPage(key, key + b"\0", revision, limit=1, max_bytes=1)
-        self.read_past(page, None)
-        return page.entries[0] if page.entries else None
+        entries = self.page_at(key, key + b"\0", revision, limit=1, max_bytes=1).entries
+        return entries[0] if entries else None
 
     def page_at(
         self,
@@ -353,8 +352,9 @@ class State:
         keys_only: bool = False,
     ) -> Page:
         """Read a page at a past revision in a single step, without a bound on the work."""
-        page = PastPage(start, end, revision, limit=limit, max_bytes=max_bytes, keys_only=keys_only)
-        self.read_past(page, None)
+        page = PageRead(start, end, revision, limit=limit, max_bytes=max_bytes, keys_only=keys_only)
+        while not self.read_past(page):
+            pass
         return page.page()
 
     def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:

@@ -41,7 +41,7 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.history import PastPage
+from kvraft.core.etcd_reads import PageRead
 from kvraft.core.keyspace import prefix_end
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
@@ -375,7 +375,7 @@ class KeyValueService:
         need = Grant(Verb.READ, key, key + b"\0")
         if options.revision is None:
             return ReadCall(write, options, need)
-        past = PastPage(key, need.end, options.revision, limit=1, max_bytes=1)
+        past = PageRead(key, need.end, options.revision, limit=1, max_bytes=1)
 
         def go_on(response: kv_pb2.GetResponse, machine: StateMachine) -> bool:
             self._gateway.fill_header(response.header, machine.revision)
@@ -404,7 +404,7 @@ class KeyValueService:
         at = options.revision
         if at is None:
             return ReadCall(write, options, need)
-        past = PastPage(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
+        past = PageRead(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
 
         def go_on(response: kv_pb2.ListResponse, machine: StateMachine) -> bool:
             self._gateway.fill_header(response.header, machine.revision)

@@ -25,10 +25,17 @@ from kvraft.core.commands import (
     Update,
 )
 from kvraft.core.conditions import All, Clause, Operator, Target
-from kvraft.core.history import Chunk, PastPage
+from kvraft.core.etcd_reads import PageRead
+from kvraft.core.history import Chunk
 from kvraft.core.json_value import JsonBudget
 from kvraft.core.keyspace import Keyspace, Table
-from kvraft.core.limits import DISCARDED_PER_APPLY, PAST_KEY_STEPS, ApplyLimits, RequestLimits
+from kvraft.core.limits import (
+    DISCARDED_PER_APPLY,
+    PAGE_READ_KEYS,
+    RANGE_READ_KEYS,
+    ApplyLimits,
+    RequestLimits,
+)
 from kvraft.core.results import DeleteResult, Refused, TxnResult
 from kvraft.core.writes import Changed, apply_actions
 
@@ -345,43 +352,49 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
     whole = machine.page_at(b"", None, at, limit=999, max_bytes=1 << 20)
     assert [entry.key for entry in whole.entries] == [b"k%06d" % number for number in range(999)]
     assert whole.more
-    part = PastPage(b"", None, at, limit=999, max_bytes=1 << 20)
+    part = PageRead(b"", None, at, limit=999, max_bytes=1 << 20)
     touched.clear()
-    sizes = []
-    while not machine.read_past(part, 100 * (PAST_KEY_STEPS + 1)):
-        assert touched["between"] <= 102 * (len(sizes) + 1)
-        sizes.append(len(part.entries))
-    assert sizes[:12] == [0] * 10 + [100, 200]
+    size = 0
+    while not machine.read_past(part):
+        assert touched.pop("between", 0) <= RANGE_READ_KEYS + PAGE_READ_KEYS + 2
+        assert len(part.entries) - size <= PAGE_READ_KEYS
+        size = len(part.entries)
     assert part.page() == whole
 
 
-def test_indexing_for_a_read_of_the_past_is_bounded_too(monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_BYTES", 1)
+def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
+    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_BYTES", 10_000)
+    monkeypatch.setattr("kvraft.core.etcd_reads.RANGE_READ_EVENTS", 500)
     machine = bootstrapped()
-    fill(machine, 200)
-    indexed = []
-    plain = Chunk.index
-    monkeypatch.setattr(Chunk, "index", lambda self: indexed.append(self.unindexed) or plain(self))
-    part = PastPage(b"", None, 1, limit=1, max_bytes=1)
-    calls = 0
-    while not machine.read_past(part, 20):
+    fill(machine, 2_000)
+    at = machine.revision
+    fill(machine, 2_000)
+    events, plain = [], Chunk.replacements
+
+    def counted(*arguments):
+        events.extend(found := list(plain(*arguments)))
+        return found
+
+    monkeypatch.setattr(Chunk, "replacements", counted)
+    part, calls = PageRead(b"", None, at, limit=3, max_bytes=1 << 20), 1
+    while not machine.read_past(part):
         calls += 1
-        assert sum(indexed) <= 20 * calls
-        assert part.entries == []
-    assert sum(indexed) == 200
-    assert machine.get_at(b"k000000", 2).value == b"v"
+    assert [entry.version for entry in part.entries] == [1, 1, 1]
+    assert calls == 4
+    assert len(events) < 100  # the last chunk has no index
 
 
-def test_a_page_of_an_older_revision_is_unaffected_by_new_writes():
+def test_a_page_of_an_older_revision_is_unaffected_by_new_writes(monkeypatch):
+    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", 1)
     machine = bootstrapped()
     fill(machine, 20)
     at = machine.revision
     whole = machine.page_at(b"", None, at, limit=15, max_bytes=1 << 20)
-    part = PastPage(b"", None, at, limit=15, max_bytes=1 << 20)
-    for number in range(20):
+    part = PageRead(b"", None, at, limit=15, max_bytes=1 << 20)
+    for number in range(15):
         apply(machine, Delete(b"k%06d" % (19 - number)), Put(b"k%06d/" % number, b""))
         apply(machine, Put(b"k%06d" % number, b"other"))
-        machine.read_past(part, 1)
-    while not machine.read_past(part, 1):
+        assert not machine.read_past(part)
+    while not machine.read_past(part):
         pass
     assert part.page() == whole

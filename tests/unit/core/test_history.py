@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.history import EVENT_BYTES, Cause, Event, History, PastPage, Revision
+from kvraft.core.etcd_reads import PageRead
+from kvraft.core.history import EVENT_BYTES, Cause, Event, History, Revision
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import KeyValue, Page
@@ -44,7 +45,6 @@ class Store:
         self.revision, self.now_ms = 1, 0
         self.copies = {1: {}}
         self.told = []
-        self.steps = None
 
     def write(self, changes, *, later_ms=0, gap=0, cause=Cause.REQUEST):
         for _ in range(gap):
@@ -82,8 +82,8 @@ class Store:
         return found[0] if found else None
 
     def page(self, revision, start=b"", end=None, **bounds):
-        page = PastPage(start, end, revision, **(WHOLE | bounds))
-        while not page.read(self.history, self.live, self.steps):
+        page = PageRead(start, end, revision, **(WHOLE | bounds))
+        while not page.read(self.history, self.live, self.revision):
             pass
         return page.page()
 
@@ -258,10 +258,10 @@ def test_events_share_the_records_of_the_store():
 
 
 @pytest.mark.parametrize("steps", [1, 60])
-def test_reads_in_parts_and_between_writes_are_the_same(steps):
-    """Each read continues the index of the one before, despite new writes."""
+def test_reads_in_parts_and_between_writes_are_the_same(steps, monkeypatch):
+    monkeypatch.setattr("kvraft.core.etcd_reads.RANGE_READ_EVENTS", steps)
+    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", steps)
     store = Store()
-    store.steps = steps
     for number in range(30):
         first, second = KEYS[number % 5], KEYS[number * 3 % 5]
         store.write({first: b"%d" % number, second: None if number % 4 else b"x" * number})

@@ -8,7 +8,6 @@ from grpc.aio import AioRpcError
 from grpc_wire import Wire, failing
 
 from kvraft.core.commands import Outcome, Reason
-from kvraft.core.limits import PAST_READ_STEPS
 from kvraft.core.machine import StateMachine
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
@@ -157,7 +156,7 @@ async def test_a_malformed_demand_is_refused(wire: Wire, fields, text) -> None:
 
 async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
     """Four keys, then gone; a turn of the loop looks at one."""
-    monkeypatch.setattr("kvraft.core.history.PAST_KEY_STEPS", PAST_READ_STEPS)
+    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", 1)
     for name in b"abcd":
         await wire.kv.Put(kv_pb2.PutRequest(key=bytes([name]), value=b"1"))
     await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b""))
@@ -187,8 +186,9 @@ async def test_a_listing_that_is_overtaken_is_compacted(wire: Wire, monkeypatch)
     plain = type(wire.node.machine).read_past
 
     def overtaken(machine, page):
+        is_complete = plain(machine, page)
         machine._history.compacted_revision = 6
-        return plain(machine, page)
+        return is_complete
 
     monkeypatch.setattr(type(wire.node.machine), "read_past", overtaken)
     failed = await failing(wire.kv.List(request))
@@ -209,11 +209,11 @@ async def test_a_listing_in_a_pipeline_lets_others_pass(wire: Wire, monkeypatch)
     replies = []
     while len(replies) < 4:
         replies += (await stream.read()).replies
-    assert [reply.id for reply in replies] == [3, 4, 1, 2]
+    assert [reply.id for reply in replies] == [4, 3, 1, 2]
     for reply in replies[2:]:
         assert [each.key for each in reply.list.entries] == [b"a", b"b", b"c"]
         assert reply.list.more
-    assert replies[1].get.entry.value == b"1"
+    assert replies[0].get.entry.value == b"1"
     stream.cancel()
 
 
@@ -222,8 +222,9 @@ async def test_a_listing_in_a_pipeline_that_is_overtaken(wire: Wire, monkeypatch
     plain = type(wire.node.machine).read_past
 
     def overtaken(machine, page):
+        is_complete = plain(machine, page)
         machine._history.compacted_revision = 6
-        return plain(machine, page)
+        return is_complete
 
     monkeypatch.setattr(type(wire.node.machine), "read_past", overtaken)
     stream = wire.kv.Pipeline()
