@@ -139,7 +139,7 @@ class ClosedNode:
             is_plain = not method.streams_responses or path in ENDING
             return (is_own and is_plain) or path in PATHS.values()
         if frontend == "pipeline":
-            return _kind_of(method.request) is not None
+            return pipeline_field(method.request) is not None
         return is_own or frontend != "in-process"
 
     async def call(self, frontend, path, fields=None, user=None, *, metadata=None) -> Reply:
@@ -168,16 +168,19 @@ class ClosedNode:
         return call(request, metadata=tuple(metadata.items()))
 
     async def _piped(self, request, metadata) -> Reply:
-        kind = _kind_of(type(request))
+        kind = pipeline_field(type(request))
         calls = {"calls": [{"id": 1, kind: request}]}
         (reply,) = (await self.call("nghttp2", PIPELINE, calls, metadata=metadata)).response.replies
         if reply.HasField("error"):
             return Reply(StatusCode(reply.error.code).name, reply.error.message)
         return Reply("OK", "", getattr(reply, kind))
 
+    def in_process_call(self, path, receive, metadata) -> InProcessCall:
+        return InProcessCall(self.services, path, receive, metadata=metadata)
+
     async def _in_process(self, path, request, metadata) -> Reply:
         responses = asyncio.Queue()
-        call = InProcessCall(self.services, path, responses.put_nowait, metadata=metadata.items())
+        call = self.in_process_call(path, responses.put_nowait, metadata.items())
         call.came(request.SerializeToString())
         call.came(None)
         running = asyncio.create_task(call.run())
@@ -189,8 +192,11 @@ class ClosedNode:
             return Reply(ended.code.name, ended.details)
         return Reply("OK", "", self.methods[path].response.FromString(first))
 
+    def http_path(self, path: str) -> str:
+        return next((url for url, name in PATHS.items() if name == path), path)
+
     async def _over_http(self, frontend, path, request, metadata) -> Reply:
-        target = next((url for url, name in PATHS.items() if name == path), path)
+        target = self.http_path(path)
         body = MessageToJson(request, preserving_proto_field_name=True)
         headers = {"Content-Type": "application/json", **metadata}
         async with self.http_stream(frontend, "POST", target, body, headers) as (status, read):
@@ -241,7 +247,7 @@ class ClosedNode:
             await close(writer)
 
 
-def _kind_of(request_type) -> str | None:
+def pipeline_field(request_type) -> str | None:
     fields = kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
     return next((it.name for it in fields if it.message_type is request_type.DESCRIPTOR), None)
 

@@ -1,0 +1,114 @@
+"""Every frontend still gives the recorded responses, statuses and trailers for every method.
+
+After an intended change, `KVRAFT_REGENERATE=1 pytest tests/recorded` writes the records again, and
+the reviewer reads their diff.
+"""
+
+import hashlib
+import json
+import os
+import re
+from pathlib import Path
+
+import grpc
+import pytest
+from closed_node import closed_node
+from recorded.observers import Observer
+from recorded.script import SCRIPTS
+
+from kvraft.node.in_memory import MemoryNode
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+
+FRONTENDS = ("nghttp2", "grpcio", "in-process", "pipeline", "http")
+VOLATILE = re.compile(
+    r"(cluster|member|session).?id|id|leader|digest|hash|chunk|blob|address|secret|sha256"
+    r"|.*(time|remaining|age|created|at|unix).?ms|(total|remaining).?bytes",
+    re.IGNORECASE,
+)
+"""The fields that depend on the time, on random numbers or on the machine."""
+RANDOM_LEASES = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
+"""Without a lease in the request, these methods choose one, and name a key after it."""
+LONGEST = 1_500
+"""A longer observation is recorded as its beginning and its digest."""
+
+
+class FailingNode(MemoryNode):
+    failure = None
+
+    def submit(self, command, deadline, done):
+        if self.failure is None:
+            super().submit(command, deadline, done)
+        else:
+            done(self.failure)
+
+    def read_barrier(self, deadline, done, reads=1):
+        if self.failure is None:
+            super().read_barrier(deadline, done, reads)
+        else:
+            done(self.failure)
+
+
+def masked(value, also):
+    if isinstance(value, list):
+        return [masked(each, also) for each in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        key: "*" if isinstance(it, str | int) and is_volatile(key, also) else masked(it, also)
+        for key, it in value.items()
+    }
+
+
+def is_volatile(key, also):
+    return key in also or VOLATILE.fullmatch(key)
+
+
+def text_of(call, seen):
+    is_random = call.path in RANDOM_LEASES and "lease" not in map(str, call.request)
+    seen = masked(seen, ("key", "lease") if is_random else ())
+    text = json.dumps(seen, sort_keys=True, separators=(",", ":"))
+    if len(text) <= LONGEST:
+        return text
+    return f"{text[:200]}... sha256 {hashlib.sha256(text.encode()).hexdigest()[:16]}"
+
+
+async def observations(script, frontend):
+    """Yield each call with its observation, or with None if the frontend lacks the method.
+
+    Such a call goes to the gRPC port instead, so that all frontends meet the same states.
+    """
+    async with closed_node(node_type=FailingNode) as closed:
+        address = await closed.address("grpcio" if frontend == "grpcio" else "nghttp2")
+        options = [("grpc.max_receive_message_length", -1)]
+        with grpc.insecure_channel(address, options) as channel:
+            observer = Observer(closed, channel)
+            observe = {
+                "pipeline": observer.in_pipeline,
+                "in-process": observer.in_process,
+                "http": observer.over_http,
+            }.get(frontend, observer.over_grpc)
+            for call in script():
+                closed.node.failure = call.failure
+                is_served = call.label and closed.serves(frontend, call.path)
+                if frontend == "pipeline" and isinstance(call.request, bytes):
+                    is_served = False
+                seen = await (observe if is_served else observer.over_grpc)(call)
+                yield call, text_of(call, seen) if is_served else None
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+async def test_responses_are_as_recorded(name):
+    by_call = {}
+    for frontend in FRONTENDS:
+        async for call, text in observations(SCRIPTS[name], frontend):
+            if text is not None:
+                by_text = by_call.setdefault(f"{call.path} {call.label}", {})
+                by_text.setdefault(text, []).append(frontend)
+    lines = []
+    for title, by_text in by_call.items():
+        lines += [title, *(f"  {' '.join(who)}: {text}" for text, who in by_text.items())]
+    record = Path(__file__).with_name(f"{name}.txt")
+    if os.environ.get("KVRAFT_REGENERATE") == "1":
+        record.write_text("\n".join([*lines, ""]))
+    assert lines == record.read_text().splitlines()
