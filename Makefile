@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks interop compat containers versions lint platforms coverage chaos calls orders bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow long quick frameworks interop compat containers versions lint platforms coverage chaos calls orders bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore-glob "tests/frameworks/test_*" --ignore tests/interop --ignore tests/compat --ignore tests/containers
@@ -23,13 +23,18 @@ test: ## run the linters, the test suite, the simulator and the chaos smoke test
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
-	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" $(IGNORED) tests
+	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow and not long" $(IGNORED) tests
 
 slow: ## run the expensive tests, which `make test` leaves out
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q -n 3 --dist worksteal -m "slow and not alone" $(IGNORED) tests
+	@$(BIN)/pytest -q -n 3 --dist worksteal -m "slow and not alone and not long" $(IGNORED) tests
 	@$(BIN)/pytest -q -m alone tests/integration
 	@$(BIN)/pytest -q -m slow chaos
+
+long: ## run the tests that CI leaves out: the benchmarks' own tests, searches over many seeds, and repetitions
+	@scripts/bootstrap.sh dev
+	@$(BIN)/pytest -q -n 2 --dist worksteal -m long $(IGNORED) tests
+	@$(BIN)/pytest -v -s -m long tests/compat
 
 smoke: ## run the chaos smoke tests
 	@scripts/bootstrap.sh dev
@@ -46,16 +51,15 @@ lint: ## run ruff, mypy and the import contracts
 
 platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev
-	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
-	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
+	@echo darwin win32 | tr ' ' '\n' | xargs -P 2 -I {} $(BIN)/mypy --platform {} --cache-dir .mypy_cache/{}
 
 quick: ## run only the fast unit and property tests
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q -n 2 -m "not slow" tests/unit tests/property
+	@$(BIN)/pytest -q -n 2 -m "not slow and not long" tests/unit tests/property
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
-	@$(BIN)/pytest -q -n 2 --dist worksteal --ignore tests/frameworks/in_memory tests/frameworks
+	@$(BIN)/pytest -q -n 3 --dist worksteal --ignore tests/frameworks/in_memory tests/frameworks
 
 interop: ## test real nodes with the gRPC libraries of Python, Go, Node.js and Java, grpcurl, nginx and released clients
 	@scripts/bootstrap.sh dev
@@ -63,13 +67,13 @@ interop: ## test real nodes with the gRPC libraries of Python, Go, Node.js and J
 
 compat: ## test etcd's API beside a real etcd, and with etcdctl, etcd's client libraries, Kubernetes and Patroni
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -v -s tests/compat
+	@$(BIN)/pytest -q -n 3 --dist loadfile -m "not long" tests/compat
 
 containers: ## run the manual's commands on Docker, and on Kubernetes if KVRAFT_TEST_KUBE_CONTEXT is set
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -v tests/containers
 
-versions: ## run the fast tests with the oldest allowed versions and with the newest; PYTHONS=python3.12 adds a Python
+versions: ## run a selection of the tests with the oldest allowed versions and with the newest; PYTHONS=python3.12 adds a Python
 	@scripts/versions.sh $(PYTHONS)
 
 # Tests take longer where every line is watched; none may fail for that.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs the fast tests across the dependency versions that pyproject.toml allows, ignoring constraints.txt: the
+# Runs a selection of the tests across the dependency versions that pyproject.toml allows, ignoring constraints.txt: the
 # newest dependencies with the newest installed Python, and the oldest dependencies with the oldest Python from 3.11 on.
 # Arguments name further Pythons, such as python3.12, to test with the newest dependencies.
 set -eu
@@ -8,6 +8,34 @@ cd "$(dirname "$0")/.."
 # pyenv's shims run only the selected Python versions, so select all installed versions.
 installed=$(pyenv versions --bare 2>/dev/null | paste -s -d : -)
 
+# The tests of the code that calls the libraries: grpcio and protobuf; h11 and prometheus-client; typer, rich and lark;
+# and the frameworks. Pickles, fingerprints and stored logs depend on the version of Python.
+selection="
+tests/unit/client/test_client_contract.py
+tests/unit/client/test_client_forks.py
+tests/unit/client/test_client_late_loop.py
+tests/unit/client/test_client_network.py
+tests/unit/client/test_client_pickles.py
+tests/unit/client/test_client_pipeline.py
+tests/unit/client/test_client_threads_of_grpc.py
+tests/unit/client/test_client_watch.py
+tests/unit/frontends/grpc/test_server.py
+tests/unit/frontends/http/test_calls.py
+tests/unit/frontends/http/test_connection.py
+tests/unit/frontends/http/test_metrics.py
+tests/unit/cli/test_cli_conditions.py
+tests/unit/cli/test_cli_help.py
+tests/unit/cli/test_cli_tls_variables.py
+tests/unit/cli/test_cli_users_text.py
+tests/frameworks/in_memory/test_apscheduler.py
+tests/frameworks/in_memory/test_celery_beat.py
+tests/frameworks/in_memory/test_idempotency_celery.py
+tests/frameworks/in_memory/test_idempotency_deployments.py
+tests/frameworks/in_memory/test_idempotency_fingerprints.py
+tests/frameworks/in_memory/test_middleware_page.py
+tests/test_stored_log.py
+"
+
 check() {  # arguments: the Python command, a label for the dependency versions, and extra pip options
     name=$1 versions=$2
     shift 2
@@ -15,15 +43,9 @@ check() {  # arguments: the Python command, a label for the dependency versions,
     PYENV_VERSION=$installed "$name" -m venv --clear "$environment"
     echo "== the $versions versions with $("$environment/bin/python" --version)"
     "$environment/bin/python" -m pip install -q --disable-pip-version-check "$@" -e '.[test]'
-    # Skip the typing test, which needs the lint tools. Also skip the CLI tests of signals and closed
-    # pipes, which do not depend on library versions and would take a third of the time.
-    "$environment/bin/python" -m pytest -q -n 4 --dist worksteal -p no:cacheprovider -m 'not slow' \
-        --ignore tests/unit/client/test_client_typing.py \
-        --ignore tests/unit/cli/test_cli_cut_short.py \
-        --ignore tests/unit/cli/test_cli_lock_command.py \
-        --ignore tests/unit/cli/test_cli_locks.py \
-        tests/unit/client tests/frameworks/in_memory tests/unit/cli tests/unit/api tests/unit/frontends/http \
-        tests/test_stored_log.py "$generated_code"
+    # shellcheck disable=SC2086  # one word per file
+    "$environment/bin/python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not slow' \
+        $selection "$generated_code"
     "$environment/bin/python" tests/support/random_log.py "$log"
 }
 

@@ -64,15 +64,6 @@ def test_an_import_that_does_io_is_detected_in_core(tmp_path: Path) -> None:
         assert foreign(bad, CORE_MAY_IMPORT, ("kvraft.core",)) == {door}
 
 
-def test_the_import_contracts_hold() -> None:
-    run = subprocess.run(
-        [str(Path(sys.executable).with_name("lint-imports")), "--no-cache"],
-        cwd=ROOT, check=False, capture_output=True, text=True,
-    )  # fmt: skip
-
-    assert run.returncode == 0, run.stdout
-
-
 def test_the_package_itself_is_empty() -> None:
     """So that importing the client's stubs imports no server code."""
     assert (ROOT / "kvraft/__init__.py").read_text() == ""

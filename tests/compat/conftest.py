@@ -58,7 +58,13 @@ def start_cluster(new_cluster):
         yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
 
 
-@pytest.fixture(params=["closed", "leader-killed", "both"])
+@pytest.fixture(
+    params=[
+        pytest.param("closed", marks=pytest.mark.long),
+        pytest.param("leader-killed", marks=pytest.mark.long),
+        "both",
+    ]
+)
 def store(request, start_cluster, access):
     """A kvraft cluster that the test's fixture `access` has closed, or whose leader is killed every
     10 seconds, or both. A test may also ask for "open", which is neither.

@@ -82,7 +82,7 @@ def survives(call: dict, kills: list[Kill]) -> bool:
     return not any(call["end"] >= it.killed_at and call["start"] <= it.ready_at for it in outages)
 
 
-@pytest.mark.parametrize("name", ["kvraft", "etcd"])
+@pytest.mark.parametrize("name", ["kvraft", pytest.param("etcd", marks=pytest.mark.long)])
 def test_clients_stay_correct_while_leaders_are_killed(name, start_cluster, build_go):
     program, cluster = build_go("./failover"), start_cluster(name)
     report, kills = observe([program, *cluster.endpoints], cluster)

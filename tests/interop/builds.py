@@ -7,7 +7,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-import pytest
+from required_programs import require
 
 HERE = Path(__file__).resolve().parent
 JVM_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
@@ -28,8 +28,7 @@ def missing_tools(client: str) -> list[str]:
 
 
 def require_tools(client: str) -> None:
-    if missing := missing_tools(client):
-        pytest.skip(f"not installed: {', '.join(missing)}")
+    require(*TOOLS[client])
 
 
 def _run(folder: Path, *command: str | Path) -> None:

@@ -7,6 +7,7 @@ import nginx
 import pytest
 from interop import builds, servers
 from interop.drivers import Driver
+from required_programs import missing
 
 
 @pytest.fixture(scope="session")
@@ -53,7 +54,7 @@ def target_of(node_of, tmp_path_factory):
             if name not in servers.PROXIES:
                 return node_of(name).target
             if nginx.BINARY is None:
-                pytest.skip("not installed: nginx")
+                missing("nginx")
             folder = tmp_path_factory.mktemp(name)
             return stack.enter_context(servers.nginx_before(node_of(name).target, folder))
 

@@ -124,7 +124,7 @@ def test_an_outage_is_a_violation_only_while_a_quorum_is_healthy(down, violation
         assert world.violations == violations
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize(
     ("mutant", "first", "kinds"),

@@ -5,7 +5,7 @@ import pwd
 import shutil
 from pathlib import Path
 
-import pytest
+from required_programs import missing
 
 
 def programs():
@@ -13,8 +13,7 @@ def programs():
     on_path = shutil.which("initdb")
     found = [Path(on_path)] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     if not found:
-        reason = "PostgreSQL is not installed: no initdb on the PATH or in /usr/lib/postgresql"
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(reason)
+        missing("PostgreSQL (no initdb on the PATH or in /usr/lib/postgresql)")
     return found[-1].resolve().parent
 
 

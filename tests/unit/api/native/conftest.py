@@ -1,0 +1,15 @@
+import pytest
+
+from kvraft.frontends.grpc.grpcio_server import GrpcioServer
+from kvraft.frontends.grpc.server import Nghttp2Server
+
+
+@pytest.fixture(
+    params=[
+        pytest.param(Nghttp2Server, id="nghttp2"),
+        pytest.param(GrpcioServer, id="grpcio", marks=pytest.mark.long),
+    ]
+)
+def frontend(request):
+    """CI runs the handlers on one server: the parity tests and the records compare the two."""
+    return request.param
