@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import islice
-from typing import NamedTuple, assert_never
+from typing import assert_never
 
 from kvraft.core.access import (
     BUILT_IN_ROLES,
@@ -40,6 +40,7 @@ from kvraft.core.access_commands import (
     Verb,
 )
 from kvraft.core.commands import Reason
+from kvraft.core.context import ApplyContext
 from kvraft.core.layouts import INT64_MAX
 from kvraft.core.limits import (
     CREDENTIALS_PER_USER,
@@ -62,16 +63,9 @@ class _RefusedError(Exception):
         self.refused = Refused(reason, message)
 
 
-class EntryFacts(NamedTuple):
-    """The cluster version and the times of the entry that is being applied."""
-
-    version: int
-    cluster_time_ms: int
-    unix_ms: int
-
-    def deadline_of(self, token: Credential) -> int:
-        """Return the cluster time at which a token has certainly lived its whole lifetime."""
-        return _after(self.cluster_time_ms, token.expires_unix_ms - token.created_unix_ms)
+def deadline_of(token: Credential, context: ApplyContext) -> int:
+    """Return the cluster time at which a token has certainly lived its whole lifetime."""
+    return _after(context.cluster_time_ms, token.expires_unix_ms - token.created_unix_ms)
 
 
 def _after(time_ms: int, duration_ms: int) -> int:
@@ -79,10 +73,10 @@ def _after(time_ms: int, duration_ms: int) -> int:
 
 
 def change_access(
-    access: Access, command: RightsCommand, caller: Caller, entry: EntryFacts
+    access: Access, command: RightsCommand, context: ApplyContext
 ) -> AccessResult | Refused:
     """Apply a command completely, or reject it."""
-    draft = _Draft(access, caller, entry)
+    draft = _Draft(access, context)
     try:
         draft.plan(command)
         draft.refuse_lockout()
@@ -92,8 +86,8 @@ def change_access(
     if not isinstance(command, AddToken | CreateToken):
         return AccessResult(access.revision)
     token = access.users[command.user].credentials[-1]
-    if token.expires_unix_ms and entry.version >= LIFE_CYCLES_SINCE:
-        access.token_deadlines.put(token.credential_id, entry.deadline_of(token))
+    if token.expires_unix_ms and context.version >= LIFE_CYCLES_SINCE:
+        access.token_deadlines.put(token.credential_id, deadline_of(token, context))
     if isinstance(command, AddToken):
         return AccessResult(access.revision, token.credential_id)
     return TokenResult(access.revision, token.credential_id, token.expires_unix_ms)
@@ -131,24 +125,23 @@ def change_logins(
     return None
 
 
-def remove_expired_tokens(access: Access, entry: EntryFacts) -> bool:
-    """Remove a bounded number of tokens that expired long ago. Return whether any was removed.
+def remove_expired_tokens(access: Access, context: ApplyContext) -> None:
+    """Remove a bounded number of tokens that expired long ago.
 
     No lockout check is needed, because that check ignores expired tokens.
     """
-    deadlines, now_ms, has_removed = access.token_deadlines, entry.cluster_time_ms, False
+    deadlines, now_ms, has_removed = access.token_deadlines, context.cluster_time_ms, False
     for token_id in list(islice(deadlines.due(now_ms), REMOVED_TOKENS_PER_ENTRY)):
         holder, token = access.by_credential(token_id), access.credential(token_id)
         assert holder is not None, token_id
         assert token is not None, token_id
-        if token.is_expired(entry.unix_ms):
+        if token.is_expired(context.unix_ms):
             access.put_user(_without(access.users[holder.user], {token_id}))
             has_removed = True
         else:  # a wall clock was wrong, or is wrong now, so check again after the same time
             deadlines.put(token_id, now_ms)
     if has_removed:
         access.end_change()
-    return has_removed
 
 
 def _without(user: User, credential_ids: set[int]) -> User:
@@ -164,9 +157,9 @@ def ordered(grants: Iterable[Grant]) -> tuple[Grant, ...]:
 class _Draft:
     """The changes of one command. None stands for a user or role that is deleted."""
 
-    def __init__(self, access: Access, caller: Caller, entry: EntryFacts) -> None:
-        self._access, self._caller, self._entry = access, caller, entry
-        self._unix_ms = entry.unix_ms
+    def __init__(self, access: Access, context: ApplyContext) -> None:
+        self._access, self._context = access, context
+        self._unix_ms = context.unix_ms
         self._users: dict[str, User | None] = {}
         self._roles: dict[str, tuple[Grant, ...] | None] = {}
         self._mode, self._next_id = access.mode, access.next_id
@@ -332,7 +325,7 @@ class _Draft:
                 what = "the secret" if new.digest else f"the certificate name {new.name!a}"
                 message = f"{what} already identifies user {holder.user!a}"
                 raise _RefusedError(Reason.CREDENTIAL_EXISTS, message)
-        if self._entry.version >= LIFE_CYCLES_SINCE:
+        if self._context.version >= LIFE_CYCLES_SINCE:
             user = self._without_expired(user, added)
         dated = (replace(each, created_unix_ms=self._unix_ms) for each in added)
         credentials = (*user.credentials, *dated)
@@ -344,7 +337,7 @@ class _Draft:
         tokens = (each for each in user.credentials if each.is_expired(self._unix_ms))
         expired = [each.credential_id for each in sorted(tokens, key=lambda it: it.expires_unix_ms)]
         if any(each.kind is CredentialKind.TOKEN for each in added):
-            deadlines, now_ms = self._access.token_deadlines, self._entry.cluster_time_ms
+            deadlines, now_ms = self._access.token_deadlines, self._context.cluster_time_ms
             certain = {token_id for token_id in expired if deadlines.has_passed(token_id, now_ms)}
             user, expired = _without(user, certain), [it for it in expired if it not in certain]
         excess = len(user.credentials) + len(added) - CREDENTIALS_PER_USER
@@ -414,7 +407,7 @@ class _Draft:
             may = root.is_usable(self._unix_ms)
             why = "user 'root' is disabled or has no credential"
         else:
-            rights = self._access.rights(self._caller)
+            rights = self._access.rights(self._context.caller)
             may = rights is not None and rights.is_admin
             why = "the caller is not an administrator, and would lock itself out"
         if not may:

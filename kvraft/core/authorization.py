@@ -36,7 +36,6 @@ from collections.abc import Callable
 from itertools import filterfalse
 from typing import Any, Final, get_args
 
-from kvraft.core.access import Access
 from kvraft.core.access_commands import NODE, AccessCommand, Grant, LoginCommand, Verb
 from kvraft.core.commands import (
     Acquire,
@@ -74,7 +73,8 @@ from kvraft.core.commands import (
     Upgrade,
 )
 from kvraft.core.conditions import Condition, Target, clauses_of
-from kvraft.core.deduplication import Sessions, no_session
+from kvraft.core.context import ApplyContext
+from kvraft.core.deduplication import no_session
 from kvraft.core.etcd_commands import (
     Compact,
     EtcdDelete,
@@ -85,9 +85,7 @@ from kvraft.core.etcd_commands import (
     bounds,
 )
 from kvraft.core.keyspace import Owners
-from kvraft.core.leases import Leases
 from kvraft.core.limits import AUTHORIZED_LEASE_KEYS
-from kvraft.core.locks import LockRequests
 from kvraft.core.prefixes import prefix_end
 from kvraft.core.results import Refused
 from kvraft.core.rights import (
@@ -98,6 +96,7 @@ from kvraft.core.rights import (
     compile_grants,
     lacks,
 )
+from kvraft.core.state import State
 from kvraft.core.versions import LIFE_CYCLES_SINCE
 
 PROPOSED_BY_NODES: Final = frozenset(
@@ -130,6 +129,7 @@ class Authorizer:
     __slots__ = (
         "_access",
         "_checked_leases",
+        "_context",
         "_keys_left",
         "_leases",
         "_locks",
@@ -138,15 +138,11 @@ class Authorizer:
         "is_blind",
         "rights",
         "session_owner",
-        "version",
     )
 
-    def __init__(
-        self, access: Access, leases: Leases, sessions: Sessions, locks: LockRequests, version: int
-    ) -> None:
-        self.version = version
-        """The cluster version, which the state machine keeps current."""
-        self._access, self._leases, self._sessions, self._locks = access, leases, sessions, locks
+    def __init__(self, context: ApplyContext, state: State) -> None:
+        self._context, self._access, self._leases = context, state.access, state.leases
+        self._sessions, self._locks = state.deduplication.sessions, state.lock_requests
         self.rights = _OF_NODE
         """The caller's rights, if the caller is valid."""
         self.session_owner = 0
@@ -192,9 +188,8 @@ class Authorizer:
         if rights is None:
             return None
         if identity.__class__ is SessionRequestId:
-            owner = self._sessions.owners.get(identity.session_id)
             expected = _NODE_ID if wrapper.in_node_session else rights.user_id
-            if owner is None or owner[0] != expected:
+            if self._sessions.owners.user_of(identity.session_id) != expected:
                 return None
         edges, key = rights.edges, put.key
         return (
@@ -239,32 +234,32 @@ class Authorizer:
 
     def session(self, session_id: int) -> None:
         sessions = self._sessions
-        owner = sessions.owners.get(session_id)
-        if owner is None:
+        owner = sessions.owners.user_of(session_id)
+        if not owner:
             if sessions.get(session_id) is not None:
                 self.claims += ((sessions.owners, session_id, (self.session_owner, 0)),)
-        elif owner[0] != self.session_owner:
+        elif owner != self.session_owner:
             raise _DeniedError(AccessDenial(no_session(session_id)))
 
     def lease(self, lease_id: int, *, attaches: bool = False, renews: bool = False) -> None:
         leases, rights = self._leases, self.rights
-        lease, owner = leases.get(lease_id), leases.owners.get(lease_id)
-        is_own = owner is not None and owner[0] == rights.user_id
+        lease, owner = leases.get(lease_id), leases.owners.user_of(lease_id)
+        is_own = owner == rights.user_id
         is_known = (attaches and is_own) or lease_id in self._checked_leases
         if lease is None or rights.is_admin or is_known:
             return
-        is_open = lease[2] is not None or lease[3]
-        if owner is not None and not (is_own or is_open):
+        is_open = lease.is_implicit or lease.is_etcd
+        if owner and not (is_own or is_open):
             raise _forbidden(f"lease {lease_id} belongs to another user; grant your own lease")
         if not self._covers(
-            lease_id, only_own=renews and is_own and self.version >= LIFE_CYCLES_SINCE
+            lease_id, only_own=renews and is_own and self._context.version >= LIFE_CYCLES_SINCE
         ):
             raise _forbidden(
                 f"lease {lease_id} has keys or locks for which user {rights.user!r} lacks the"
                 " right; use another lease"
             )
         self._checked_leases += (lease_id,)
-        if owner is None and not is_open:
+        if not (owner or is_open):
             self.claims += ((leases.owners, lease_id, (rights.user_id, 0)),)
 
     def _covers(self, lease_id: int, *, only_own: bool) -> bool:
@@ -290,18 +285,17 @@ class Authorizer:
         )
 
     def _is_of_other_user(self, request_id: int) -> bool:
-        owner = self._locks.owners.get(request_id)
-        return owner is not None and owner[0] != self.rights.user_id
+        return self._locks.owners.user_of(request_id) not in (0, self.rights.user_id)
 
     def lock_request(self, request_id: int | None, *, with_lease: bool = False) -> None:
         rights, locks = self.rights, self._locks
         if request_id is None:
             return
-        record, owner = locks.live(request_id), locks.owners.get(request_id)
-        is_own = owner is not None and owner[0] == rights.user_id
+        record, owner = locks.live(request_id), locks.owners.user_of(request_id)
+        is_own = owner == rights.user_id
         if rights.is_admin and not is_own:
             return
-        if owner is not None and not is_own:
+        if owner and not is_own:
             raise _forbidden("the lock request belongs to another user")
         if not rights.allows_keys(LOCK, record.names):
             raise _forbidden(f"user {rights.user!r} lacks the right to a lock of the request")

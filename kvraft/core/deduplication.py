@@ -78,8 +78,9 @@ class Sessions:
         record = self.get(session_id)
         assert record is not None, session_id
         self.table.put(session_id, (first_unacked, now_ms))
-        if record[1] != now_ms:
-            self._forget_use(session_id, record[1])
+        _, used_ms = record
+        if used_ms != now_ms:
+            self._forget_use(session_id, used_ms)
             insort(self._due, now_ms << _ID_BITS | session_id)
 
     def end(self, session_id: int) -> None:
@@ -335,13 +336,13 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 class Deduplication:
-    __slots__ = ("outcomes", "sessions", "user_id")
+    """In all methods, `user_id` selects the idempotency keys. It is 0 without a user."""
+
+    __slots__ = ("outcomes", "sessions")
 
     def __init__(self, next_session_id: int = 1, outcomes: Outcomes | None = None) -> None:
         self.sessions = Sessions(next_session_id)
         self.outcomes = Outcomes() if outcomes is None else outcomes
-        self.user_id = 0
-        """The user of the command that is being applied, or 0. It selects the idempotency keys."""
 
     def open(self, now_ms: int, limits: ApplyLimits) -> SessionResult | Refused:
         count = len(self.sessions)
@@ -357,13 +358,18 @@ class Deduplication:
         return SessionResult(session_id)
 
     def find(
-        self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
+        self,
+        identity: RequestId,
+        request_hash: bytes,
+        now_ms: int,
+        limits: ApplyLimits,
+        user_id: int = 0,
     ) -> Replayed | Refused | None:
         """Look up a request ID: return the stored result, an error, or None for a new request.
 
         If None is returned, there is guaranteed to be room to store the request's result.
         """
-        found = self._look_up(identity, now_ms, limits, request_hash)
+        found = self._look_up(identity, now_ms, limits, user_id, request_hash)
         if found is None or isinstance(found, Refused):
             return found
         if found.result is None:
@@ -381,18 +387,21 @@ class Deduplication:
         revision: int,
         now_ms: int,
         limits: ApplyLimits,
+        user_id: int = 0,
     ) -> None:
         """Store the result of a newly executed request, so that retries get the same result."""
         packed = pack_outcome(request_hash, result, limits.outcome_reply_bytes)
-        self._keep(identity, revision, packed, now_ms)
+        self._keep(identity, revision, packed, now_ms, user_id)
 
-    def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
+    def resolve(
+        self, identity: RequestId, now_ms: int, limits: ApplyLimits, user_id: int = 0
+    ) -> Resolved | Refused:
         """Return a request's stored result. If there is none, cancel the request permanently."""
-        found = self._look_up(identity, now_ms, limits)
+        found = self._look_up(identity, now_ms, limits, user_id)
         if isinstance(found, Refused):
             return found
         if found is None:
-            self._keep(identity, 0, ABANDONED, now_ms)
+            self._keep(identity, 0, ABANDONED, now_ms, user_id)
             return Resolved(None)
         return Resolved(found.result, found.revision, found.omitted)
 
@@ -417,20 +426,24 @@ class Deduplication:
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
-        self, identity: RequestId, now_ms: int, limits: ApplyLimits, request_hash: bytes = b""
+        self,
+        identity: RequestId,
+        now_ms: int,
+        limits: ApplyLimits,
+        user_id: int,
+        request_hash: bytes = b"",
     ) -> StoredOutcome | Refused | None:
         if isinstance(identity, KeyRequestId):
-            found = self.outcomes.of_key(identity.key, self.user_id, request_hash)
+            found = self.outcomes.of_key(identity.key, user_id, request_hash)
         else:
             session_id, sequence = identity.session_id, identity.sequence
             session = self.sessions.get(session_id)
             if session is None:
                 return no_session(session_id)
-            first_unacked = identity.first_unacked
-            if first_unacked > session[0]:
+            first_unacked, _ = session
+            if identity.first_unacked > first_unacked:
+                first_unacked = identity.first_unacked
                 self.outcomes.drop_below(session_id, first_unacked)
-            else:
-                first_unacked = session[0]
             if session != (first_unacked, now_ms):
                 self.sessions.use(session_id, first_unacked, now_ms)
             if not first_unacked <= sequence < first_unacked + limits.session_window:
@@ -440,9 +453,11 @@ class Deduplication:
             return _full(self.outcomes, limits)
         return found
 
-    def _keep(self, identity: RequestId, revision: int, packed: bytes, now_ms: int) -> None:
+    def _keep(
+        self, identity: RequestId, revision: int, packed: bytes, now_ms: int, user_id: int
+    ) -> None:
         if isinstance(identity, KeyRequestId):
-            self.outcomes.add_key(identity.key, now_ms, revision, packed, self.user_id)
+            self.outcomes.add_key(identity.key, now_ms, revision, packed, user_id)
         else:
             self.outcomes.add_sequence(identity.session_id, identity.sequence, revision, packed)
 

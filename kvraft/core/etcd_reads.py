@@ -81,7 +81,7 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
 
 
 class RangeRead:
-    """Reads a range at one moment, in ascending key order, through `State.read_range`.
+    """Reads a range at one moment, in ascending key order, through `StateMachine.read_range`.
 
     Between two calls, the state may change or be replaced by a snapshot. The work is proportional
     to the keys that are returned and the events since the moment, but not to the size of the range.
@@ -102,7 +102,7 @@ class RangeRead:
         self._lost = 0  # deletions minus creations since the moment
 
     def read(self, history: History, live: Keyspace, present: int, limit: int) -> list[Row] | None:
-        """Return the next rows. See `State.read_range`."""
+        """Return the next rows. See `StateMachine.read_range`."""
         assert self._seen.revision <= present, "the state has not reached the moment"
         if self.is_done:
             return []
@@ -154,7 +154,7 @@ class RangeRead:
 
 
 class PageRead:
-    """Reads one page of kvraft's own API at a past revision, through `State.read_past`.
+    """Reads one page of kvraft's own API at a past revision, through `StateMachine.read_past`.
 
     A `RangeRead` undoes all events of its range before it returns a row. A page therefore reads its
     range in windows, the first of which has only as many present keys as the page needs.

@@ -67,7 +67,7 @@ def compact(history: History, revision: int, present: int) -> EtcdResult | Refus
 
 def _put(plan: Plan, command: EtcdPut) -> int | Refused:
     key, lease_id, value = command.key, command.lease_id, command.value
-    if lease_id and plan.leases.get(lease_id) is None:
+    if lease_id and lease_id not in plan.leases:
         return lease_not_found(lease_id)
     old = plan.keyspace.get(key)
     if command.ignore_value or command.ignore_lease:

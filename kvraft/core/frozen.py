@@ -8,7 +8,6 @@ from itertools import chain
 from struct import Struct
 from typing import NamedTuple
 
-from kvraft.core.access import Access
 from kvraft.core.access_snapshot import (
     ACCESS_HEAD,
     QUOTA_WITH_USE,
@@ -26,18 +25,15 @@ from kvraft.core.commands import (
     LIMITS,
     MEMBER,
     Configure,
-    GuardPrefix,
     Member,
-    SetInvariant,
 )
-from kvraft.core.deduplication import Deduplication, split_sequence
-from kvraft.core.history import NO_FLOOR, History
-from kvraft.core.keyspace import K, Keyspace, Owners, Table, TableView, V
+from kvraft.core.deduplication import split_sequence
+from kvraft.core.history import NO_FLOOR
+from kvraft.core.keyspace import K, Table, TableView, V
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
-from kvraft.core.leases import LeaseRecord
 from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
-from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_lock_request
-from kvraft.core.quotas import Quota
+from kvraft.core.locks import encode_ended, encode_lock_request
+from kvraft.core.state import State
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
@@ -202,61 +198,50 @@ HASH_BYTES = 32
 class FrozenState:
     """A read-only view of the state at one log index, unaffected by entries applied later."""
 
-    def __init__(
-        self,
-        counters: Counters,
-        *,
-        cluster_id: int,
-        cluster_name: str,
-        version: int,
-        members: Mapping[str, Member],
-        configuration: Configure | None,
-        limits: ApplyLimits,
-        leases: Table[int, LeaseRecord],
-        keyspace: Keyspace,
-        deduplication: Deduplication,
-        invariants: tuple[SetInvariant, ...],
-        history: History,
-        lock_requests: Table[int, LockRequest],
-        ended: Table[int, EndedRecord],
-        guards: tuple[GuardPrefix, ...],
-        access: Access,
-        owners: tuple[Owners, Owners, Owners],
-        quotas: tuple[Quota, ...],
-        foreign_keys: Table[bytes, int],
-    ) -> None:
-        self.index, self.revision = counters.applied_index, counters.revision
-        self.state_bytes = keyspace.size_bytes
+    def __init__(self, state: State) -> None:
+        self.index, self.revision = state.index, state.revision
+        self.state_bytes = state.keyspace.size_bytes
+        access, deduplication, history = state.access, state.deduplication, state.history
+        counters = Counters(
+            state.index,
+            state.revision,
+            state.cluster_time_ms,
+            state.leases.next_id,
+            state.next_token,
+            deduplication.sessions.next_id,
+            history.compacted_revision,
+            state.lock_requests.next_id,
+        )
         self._head = b"".join(
             (
                 MAGIC,
                 section(Section.COUNTERS, COUNTERS.pack(*counters)),
-                _cluster(cluster_id, version, cluster_name),
-                _members(members, configuration),
-                _limits(limits),
+                _cluster(state.cluster_id, state.version, state.cluster_name),
+                _members(state.members, state.configuration),
+                _limits(state.limits),
             )
         )
-        self._invariants = invariants
-        self._guards, self._quotas = guards, quotas
+        self._invariants, self._guards, self._quotas = state.invariants, state.guards, state.quotas
         self._access = (access.mode, access.revision, access.next_id)
         self._roles, self._users = access.roles.copy(), access.users.copy()
         self._has_origins = history.attributed > history.compacted_revision
         self._keys_have_users = deduplication.outcomes.has_users
         self._events, self._floor = history.freeze(), history.floor
         self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
-        self._leases = self._freeze(leases)
-        self._keys = self._freeze(keyspace)
+        self._leases = self._freeze(state.leases.table)
+        self._keys = self._freeze(state.keyspace)
         self._sessions = self._freeze(deduplication.sessions.table)
         self._sequences = self._freeze(deduplication.outcomes.sequences)
         self._keyed = self._freeze(deduplication.outcomes.keyed)
-        self._lock_requests = self._freeze(lock_requests)
-        self._ended = self._freeze(ended)
-        self._owners = [self._freeze(each) for each in owners]
+        self._lock_requests = self._freeze(state.lock_requests.table)
+        self._ended = self._freeze(state.ended.table)
+        owned = (state.leases, deduplication.sessions, state.lock_requests)
+        self._owners = [self._freeze(each.owners) for each in owned]
         self._token_deadlines = self._freeze(access.token_deadlines.table)
         self._logins = self._freeze(access.logins.table)
         self._lease_quotas = sorted(access.lease_quotas.items())
         self._removed_users = sorted(access.removed_users.items())
-        self._foreign_keys = self._freeze(foreign_keys)
+        self._foreign_keys = self._freeze(state.leases.foreign_keys)
 
     def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
         view = table.freeze()

@@ -172,6 +172,11 @@ class Owners(Table[int, tuple[int, int]]):
 
     __slots__ = ()
 
+    def user_of(self, item_id: int) -> int:
+        """Return the user ID of an item's owner, or 0 if it has none."""
+        user_id, _ = self.get(item_id) or (0, 0)
+        return user_id
+
     def forget(self, item_id: int) -> None:
         if item_id in self._records:
             self.remove(item_id)

@@ -8,6 +8,7 @@ node, whether the node built its state from the log or from a snapshot.
 """
 
 from collections.abc import Collection, Iterator
+from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
@@ -16,9 +17,23 @@ from kvraft.core.keyspace import Owners, Table
 from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, ApplyLimits
 from kvraft.core.results import Refused
 
+
+class Lease(NamedTuple):
+    ttl_ms: int
+    deadline_ms: int
+    key: bytes | None
+    """The only key of an implicit lease; None for a granted lease."""
+    is_etcd: bool
+    """Whether `EtcdLeaseGrant` created the lease."""
+
+    @property
+    def is_implicit(self) -> bool:
+        return self.key is not None
+
+
 LeaseRecord = tuple[int, int, bytes | None, bool]
-"""A lease's TTL, deadline and key, and whether `EtcdLeaseGrant` created it. The key is set only if
-a write with a TTL created the lease.
+"""A `Lease` as it is stored. The garbage collector stops tracking a plain tuple, but never a named
+one, and would visit every lease in each full collection.
 """
 
 _ID_BITS = 63
@@ -38,14 +53,14 @@ class LeaseOwners(Owners):
 
     def put(self, key: int, record: tuple[int, int]) -> None:
         super().put(key, record)
-        self._by_user.setdefault(record[0], set()).add(key)
+        self._by_user.setdefault(self.user_of(key), set()).add(key)
 
     def remove(self, key: int) -> tuple[int, int]:
-        record = super().remove(key)
-        leases = self._by_user[record[0]]
+        user_id, _ = record = super().remove(key)
+        leases = self._by_user[user_id]
         leases.remove(key)
         if not leases:
-            del self._by_user[record[0]]
+            del self._by_user[user_id]
         return record
 
     def leases_of(self, user_id: int) -> Collection[int]:
@@ -84,21 +99,28 @@ class Leases:
     def implicit_count(self) -> int:
         return len(self.table) - self.granted_count
 
-    def get(self, lease_id: int) -> LeaseRecord | None:
-        return self.table.get(lease_id)
+    def __contains__(self, lease_id: int) -> bool:
+        return self.table.get(lease_id) is not None
 
-    def live(self, lease_id: int) -> LeaseRecord:
-        lease = self.table.get(lease_id)
+    def get(self, lease_id: int) -> Lease | None:
+        record = self.table.get(lease_id)
+        return None if record is None else tuple.__new__(Lease, record)
+
+    def live(self, lease_id: int) -> Lease:
+        lease = self.get(lease_id)
         assert lease is not None, lease_id
         return lease
 
     def is_implicit(self, lease_id: int) -> bool:
         """Return whether a live lease was created by a write with `ttl_ms`."""
-        return self.live(lease_id)[2] is not None
+        record = self.table.get(lease_id)
+        assert record is not None, lease_id
+        _, _, key, _ = record
+        return key is not None
 
     def granted(self, lease_id: int) -> bool:
         """Return whether a lease exists and is not implicit."""
-        return self.get(lease_id) is not None and not self.is_implicit(lease_id)
+        return lease_id in self and not self.is_implicit(lease_id)
 
     def keys_of(self, lease_id: int) -> list[bytes]:
         """Return the sorted keys of a live lease."""
@@ -106,7 +128,7 @@ class Leases:
 
     def attached(self, lease_id: int) -> Collection[bytes]:
         """Return the keys of a live lease in no particular order, without copying them."""
-        key = self.live(lease_id)[2]
+        key = self.live(lease_id).key
         return self._attached.get(lease_id, ()) if key is None else (key,)
 
     def key_count(self, lease_id: int) -> int:
@@ -157,12 +179,17 @@ class Leases:
         if key is None:
             self.granted_count += 1
 
-    def renew(self, lease_id: int, deadline_ms: int) -> None:
-        ttl_ms, old_deadline_ms, key, is_etcd = self.live(lease_id)
-        if deadline_ms != old_deadline_ms:
+    def renew(self, lease_id: int, now_ms: int) -> int | None:
+        """Make a lease expire one TTL after `now_ms`. Return the TTL, or None if it is absent."""
+        record = self.table.get(lease_id)
+        if record is None:
+            return None
+        ttl_ms, old_deadline_ms, key, is_etcd = record
+        if (deadline_ms := now_ms + ttl_ms) != old_deadline_ms:
             self._due.remove(old_deadline_ms << _ID_BITS | lease_id)
             self._due.add(deadline_ms << _ID_BITS | lease_id)
             self.table.put(lease_id, (ttl_ms, deadline_ms, key, is_etcd))
+        return ttl_ms
 
     def end(self, lease_id: int) -> list[bytes]:
         """Remove a live lease and return its sorted keys."""
@@ -189,7 +216,7 @@ class Leases:
 
     def detach(self, lease_id: int, key: bytes) -> None:
         """Detach a key from its lease. A lease created only for this key's TTL is removed."""
-        if self.live(lease_id)[2] is not None:
+        if self.is_implicit(lease_id):
             self.end(lease_id)
             return
         keys = self._attached[lease_id]
@@ -229,7 +256,7 @@ class Leases:
         refused = refuse_ttl(ttl_ms, limits, is_etcd=is_etcd)
         if refused is not None:
             return refused
-        if lease_id is not None and self.get(lease_id) is not None:
+        if lease_id is not None and lease_id in self:
             return Refused(Reason.LEASE_EXISTS, f"lease {lease_id} exists")
         if self.granted_count < limits.leases:
             return None
@@ -320,13 +347,10 @@ class Attachments:
         return chosen
 
     def _refuse_granted(self, lease_id: int) -> Refused | None:
-        lease = self._leases.get(lease_id)
-        if lease_id in self.begun or (lease is not None and lease[2] is not None):
-            if lease_id in self._ended:
-                return lease_not_found(lease_id)
-            return lease_is_implicit(lease_id)
-        if lease is None:
+        if lease_id in self._ended or not (lease_id in self._leases or lease_id in self.begun):
             return lease_not_found(lease_id)
+        if lease_id in self.begun or self._leases.is_implicit(lease_id):
+            return lease_is_implicit(lease_id)
         count = self._leases.key_count(lease_id) + self._moved.get(lease_id, 0)
         limit = self._limits.keys_per_lease
         if count < limit:

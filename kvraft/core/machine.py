@@ -5,15 +5,30 @@ cluster time, removes old records and expires leases and lock requests. It then 
 commands in order: it checks the caller's rights, looks up the request ID, evaluates the condition,
 applies the mutation and stores the result. A user error is returned as `Refused`; an exception is a
 bug and stops the node.
+
+The work is divided among parts, each of which calls only parts listed above it. They share the
+revision, the time, the limits and the caller through an `ApplyContext`.
+
+| part | subject |
+|---|---|
+| `Deduplication` | sessions, and the stored results of requests |
+| `Lessor` | the granting of leases, and their keys and owners |
+| `Keys` | keys, their history, invariants, guards and quotas |
+| `LockManager` | lock queues and fencing tokens |
+| `Lifetimes` | the renewal, release, revocation and expiry of leases and lock requests |
+| `AccessControl` | users, roles, logins and the audit records |
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from typing import assert_never
+from operator import itemgetter
+from typing import Self
 
 from kvraft.core import concealment
-from kvraft.core.access_commands import ANONYMOUS, AccessCommand, LoginCommand, Mode
-from kvraft.core.access_machine import AccessMachine
+from kvraft.core.access import AuditRecord, Owner
+from kvraft.core.access_changes import remove_expired_tokens
+from kvraft.core.access_commands import ANONYMOUS, Caller, LoginCommand, Mode, Verb
+from kvraft.core.access_control import AccessControl
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
@@ -21,19 +36,20 @@ from kvraft.core.commands import (
     Attach,
     BareCommand,
     Bootstrap,
+    Command,
     Configure,
     Confirm,
     Entry,
+    Fence,
     GuardPrefix,
     HashMarker,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
-    LockMode,
     Member,
     MemberDisk,
-    Mutation,
     NameCluster,
+    Peer,
     Reason,
     Release,
     Request,
@@ -46,66 +62,113 @@ from kvraft.core.commands import (
     request_hash,
     unwrapped,
 )
+from kvraft.core.context import ApplyContext
 from kvraft.core.deduplication import named
-from kvraft.core.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn, EtcdWrite
+from kvraft.core.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn
+from kvraft.core.etcd_reads import PageRead, RangeRead, Row, Step, refuse_revision
 from kvraft.core.etcd_writes import compact, plan_etcd
+from kvraft.core.frozen import FrozenState
 from kvraft.core.guards import exclusive_locks, refuse_fences
-from kvraft.core.history import Cause, Event, Revision
-from kvraft.core.keyspace import lease_of
-from kvraft.core.leases import lease_is_implicit, lease_not_found
-from kvraft.core.limits import DISCARDED_PER_APPLY, PLACE_ENTRIES
-from kvraft.core.locks import (
-    LockChange,
-    LockRequest,
-    admits,
-    heads_all,
-    pending_locks,
-    refuse_deadlock,
-    request_state,
+from kvraft.core.history import Cause, HistoryPoint, Revision
+from kvraft.core.history_search import Search, oldest_unix_ms, search
+from kvraft.core.keys import Keys, KeyWrite
+from kvraft.core.lessor import Lessor
+from kvraft.core.lifetimes import Lifetimes
+from kvraft.core.limits import (
+    DISCARDED_PER_APPLY,
+    RANGE_READ_KEYS,
+    REVISION_LEAP,
+    Amounts,
+    ApplyLimits,
 )
+from kvraft.core.lock_manager import LockManager
+from kvraft.core.locks import LockChange, LockRequest, blockers, describe_lock, list_locks
+from kvraft.core.quotas import LeaseQuota, Quota
 from kvraft.core.results import (
     AcquireResult,
-    AttachResult,
-    Ending,
     EtcdResult,
-    GuardResult,
-    InvariantResult,
-    LeaseResult,
+    KeyValue,
+    LeaseDescription,
     LimitsResult,
-    LockRequestState,
+    LockDescription,
     MarkerResult,
     MemberResult,
     NameResult,
+    Page,
     Refused,
-    ReleaseResult,
     Result,
-    RevokeResult,
     UpgradeResult,
     bounded_unmet,
 )
-from kvraft.core.rights import Rights
-from kvraft.core.validation import invalid, shown
-from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE, keeps_limits, keeps_numbers
-from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
+from kvraft.core.rights import AccessDenial, Rights
+from kvraft.core.state import State
+from kvraft.core.validation import invalid
+from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE, keeps_limits
+from kvraft.core.writes import unmet
 
-_OtherMutation = (
-    LeaseGrant
-    | EtcdLeaseGrant
-    | LeaseRevoke
-    | SetInvariant
-    | GuardPrefix
-    | Release
-    | Compact
-    | AccessCommand
-    | LoginCommand
-)
 _OFF, _ON = Mode.OFF, Mode.ON
 
 
-class StateMachine(AccessMachine):
-    """The replicated key-value store. Only applying a committed log entry modifies it."""
+class StateMachine:
+    """The replicated key-value store. Only applying a committed log entry modifies it.
 
-    __slots__ = ()
+    No part refers back to the machine, so a replaced state is freed without a garbage collection.
+    """
+
+    def __init__(self, state: State | None = None) -> None:
+        """Create an empty store, or take over a state."""
+        state = state or State()
+        self.index, self.cluster_id = state.index, state.cluster_id
+        self.cluster_name, self._next_version = state.cluster_name, state.version
+        self._members, self._configuration = state.members, state.configuration
+        self.access = state.access
+        """Users, roles and the mode, with the checks for reads and watches."""
+        self._keyspace, self._history = state.keyspace, state.history
+        self._leases, self._lock_requests = state.leases, state.lock_requests
+        self._deduplication = state.deduplication
+        context = ApplyContext(state.revision, state.cluster_time_ms, state.limits, state.version)
+        self._context, self._lessor = context, Lessor(context, state)
+        self._keys = Keys(context, state, self._lessor)
+        self._locks = LockManager(context, state, self._lessor)
+        self._lifetimes = Lifetimes(context, state, self._keys, self._locks)
+        self._control = AccessControl(context, state, self._keys)
+        self.revisions: list[int] = []
+        """The store's revision after each command of the last entry."""
+        self.changes: list[Revision] = []
+        """The key changes made by the last applied log entry, grouped by revision."""
+        self.lock_changes: list[LockChange] = []
+        """The state changes of lock requests in the last applied entry, in order."""
+        self.rights_changed = False
+        """Whether the last entry changed a user, a role, a credential or the mode."""
+        self.audit: list[AuditRecord] = []
+        """The denials and the access commands of the last entry."""
+        self.commands: Sequence[BareCommand | Request] = ()
+        """The commands of the last entry, without `As`."""
+
+    @property
+    def revision(self) -> int:
+        return self._context.revision
+
+    @property
+    def cluster_time_ms(self) -> int:
+        return self._context.cluster_time_ms
+
+    @property
+    def limits(self) -> ApplyLimits:
+        return self._context.limits
+
+    @limits.setter
+    def limits(self, limits: ApplyLimits) -> None:
+        self._context.limits = limits
+
+    @property
+    def version(self) -> int:
+        """The cluster version."""
+        return self._context.version
+
+    @version.setter
+    def version(self, version: int) -> None:
+        self._context.version = version
 
     def apply(self, index: int, entry: Entry) -> list[Result]:
         """Apply one committed entry and return one result per command.
@@ -114,22 +177,19 @@ class StateMachine(AccessMachine):
         """
         assert index > self.index, f"index {index} after {self.index}"
         self.index = index
+        context, keys, locks, access = self._context, self._keys, self._locks, self.access
         stamp_ms = entry.stamp_ms
-        if stamp_ms is not None and stamp_ms > self.cluster_time_ms:
-            self.cluster_time_ms = stamp_ms
-        begun_at = self.revision
-        self.changes = []
-        self.lock_changes = []
-        self.audit, self.rights_changed = [], False
-        self._unix_ms = entry.unix_ms if self.version >= ACCESS_SINCE else 0
-        count = len(entry.commands)
-        self._deduplication.age_out(self.cluster_time_ms, self.limits, count)
-        self._ended.age_out(self.cluster_time_ms, self.limits.expiries_per_entry + 2 * count)
-        self._grants_left = self.limits.grants_per_entry
-        self._expire()
+        if stamp_ms is not None and stamp_ms > context.cluster_time_ms:
+            context.cluster_time_ms = stamp_ms
+        context.unix_ms = entry.unix_ms if context.version >= ACCESS_SINCE else 0
+        begun_at, rights = context.revision, access.revision + access.logins.removals
+        self.changes = keys.changes = []
+        self.lock_changes = locks.changes = []
+        self.audit = self._control.audit = []
+        self._expire(len(entry.commands))
         results: list[Result] = []
         self.revisions = revisions = []
-        access, has_callers = self.access, False
+        has_callers = False
         try:
             for command in entry.commands:
                 if access.mode is _OFF and isinstance(command, Request):  # the hot path
@@ -141,7 +201,7 @@ class StateMachine(AccessMachine):
                     results.append(self._without_caller(command))
                 else:
                     results.append(self._execute(command))  # type: ignore[arg-type]  # not a Request
-                revisions.append(self.revision)
+                revisions.append(context.revision)
         except Exception as error:
             error.add_note(f"in {_described(unwrapped(command))}")
             raise
@@ -150,36 +210,64 @@ class StateMachine(AccessMachine):
             if has_callers
             else entry.commands  # type: ignore[assignment]
         )
-        if self._quotas.counting:
-            self._quotas.count_some(self._keyspace)
-        if self._unsettled:
-            self._park_grants()
-        if self.version != self._next_version:
+        self.rights_changed = rights != access.revision + access.logins.removals
+        if keys.quotas.counting:
+            keys.quotas.count_some(self._keyspace)
+        if locks.unsettled:
+            locks.park_grants()
+        if context.version != self._next_version:
             self._enter_version(self._next_version)
-        self._history.trim(self.cluster_time_ms, self.limits)
-        self._discard(2 * (self.revision - begun_at) + DISCARDED_PER_APPLY)
+        self._history.trim(context.cluster_time_ms, context.limits)
+        self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
         return results
 
+    def _expire(self, commands: int) -> None:
+        """Remove a bounded amount of what has expired, before an entry's commands are executed."""
+        now_ms, limits = self._context.cluster_time_ms, self._context.limits
+        self._deduplication.age_out(now_ms, limits, commands)
+        self._locks.ended.age_out(now_ms, limits.expiries_per_entry + 2 * commands)
+        self._locks.grants_left = limits.grants_per_entry
+        if (deadline_ms := self.next_deadline_ms()) is not None and deadline_ms <= now_ms:
+            if self.access.token_deadlines.next_removal_ms is not None:
+                remove_expired_tokens(self.access, self._context)
+            self._lifetimes.expire()
+
     def _execute(self, command: BareCommand) -> Result:  # noqa: C901, PLR0911, PLR0912 - one line for each command
-        if isinstance(command, Mutation):
-            return self._mutate(self._plan(), command)
+        """Execute a command. A rejected command changes nothing."""
+        context = self._context
+        if isinstance(command, KeyWrite):
+            return self._keys.write(self._keys.plan(), command)
         match command:
             case LeaseKeepAlive():
-                return self._renew_lease(command)
+                return self._lifetimes.renew(command)
+            case Release():
+                return self._lifetimes.release(command)
             case Acquire():
-                return self._acquire(command)
+                return self._locks.acquire(command)
+            case LeaseGrant():
+                return self._lessor.grant(command)
+            case EtcdLeaseGrant():
+                return self._lessor.grant_etcd(command, self.cluster_id)
+            case LeaseRevoke():
+                return self._lifetimes.revoke(command)
             case Attach():
-                return self._attach(command)
+                return self._locks.attach(command)
             case Confirm():
-                return self._confirm(command)
+                return self._locks.confirm(command)
             case Resolve():
                 return self._deduplication.resolve(
-                    command.identity, self.cluster_time_ms, self.limits
+                    command.identity, context.cluster_time_ms, context.limits, context.user_id
                 )
             case SessionOpen():
-                return self._deduplication.open(self.cluster_time_ms, self.limits)
+                return self._deduplication.open(context.cluster_time_ms, context.limits)
             case SessionClose():
                 return self._deduplication.close(command.session_id)
+            case Compact():
+                return compact(self._history, command.revision, context.revision)
+            case SetInvariant():
+                return self._keys.set_invariant(command)
+            case GuardPrefix():
+                return self._keys.guard_prefix(command)
             case Bootstrap():
                 return self._bootstrap(command)
             case MemberDisk():
@@ -194,70 +282,77 @@ class StateMachine(AccessMachine):
                 return self._set_limits(command)
             case NameCluster():
                 return self._name_cluster(command)
-            case _:
-                assert_never(command)
+        if isinstance(command, LoginCommand):
+            return self._control.change_logins(command)
+        return self._control.change(command, len(self.revisions))
+
+    def _discard(self, budget: int) -> None:
+        outcomes = self._deduplication.outcomes
+        for each in (
+            self._keyspace,
+            self._leases.table,
+            self._history,
+            self._deduplication.sessions.table,
+            outcomes.sequences,
+            outcomes.keyed,
+            self._lock_requests.table,
+            self._locks.ended.table,
+            self._leases.owners,
+            self._leases.foreign_keys,
+            self.access.logins.table,
+            self.access.token_deadlines.table,
+            self._lock_requests.owners,
+            self._deduplication.sessions.owners,
+        ):
+            if each.discarded:
+                each.discard(budget)
 
     # -- callers
 
     def _without_caller(self, command: BareCommand | Request) -> Result:
-        denial = self._authorizer.denial(command)
-        if denial is not None and self._enforce(denial, command):
+        denial = self._control.authorizer.denial(command)
+        if denial is not None and self._control.enforce(denial, command, len(self.revisions)):
             return denial.refused
         return self._request(command) if isinstance(command, Request) else self._execute(command)
 
     def _as(self, wrapper: As) -> Result:
-        command, check = wrapper.command, self._authorizer
+        command, check, context = wrapper.command, self._control.authorizer, self._context
         if (rights := check.plain_write(wrapper)) is not None:  # the hot path
-            self._user, self._deduplication.user_id = rights.user, rights.user_id
+            context.user, context.user_id = rights.user, rights.user_id
             result = self._request(command)  # type: ignore[arg-type]  # a Request
-            self._user, self._deduplication.user_id = "", 0
+            context.user, context.user_id = "", 0
             return result
         denial = check.denial(wrapper)
         rights = check.rights if check.session_owner else None
-        self._caller = wrapper.caller
+        context.caller = wrapper.caller
         try:
             if denial is None:
                 for owners, item_id, owner in check.claims:
                     owners.put(item_id, owner)
-            elif self._enforce(denial, command):
+            elif self._control.enforce(denial, command, len(self.revisions)):
                 return denial.refused
             if rights is not None:
-                self._user, self._deduplication.user_id = rights.user, rights.user_id
+                context.user, context.user_id = rights.user, rights.user_id
                 if check.is_blind and self.access.mode is _ON:
-                    self._blind = rights
+                    context.blind = rights
             result = (
                 self._request(command)
                 if isinstance(command, Request)
                 else self._bare(command, rights)
             )
-            if self._blind is not None:
-                return concealment.of_blind_write(result, self._blind)
+            if context.blind is not None:
+                return concealment.of_blind_write(result, context.blind)
             return result
         finally:
-            self._caller, self._user, self._blind = ANONYMOUS, "", None
-            self._deduplication.user_id = 0
+            context.caller, context.user, context.blind = ANONYMOUS, "", None
+            context.user_id = 0
 
     def _bare(self, command: BareCommand, rights: Rights | None) -> Result:
         """Execute a wrapped command that is not a `Request`."""
         if isinstance(command, Configure | MemberDisk):
             return invalid("a change of members cannot have a caller in the log")
         result = self._execute(command)
-        return result if rights is None else self._for_user(command, result, rights)
-
-    def _keep_unconfirmed(self, overdue: list[int]) -> list[int]:
-        """Confirm the grants whose clients may be unable to, and return the other lock requests.
-
-        Such a client may be using the lock, and relies on its lease.
-        """
-        requests, others = self._lock_requests, []
-        for request_id in overdue:
-            record = requests.live(request_id)
-            has_no_user = requests.owners.get(request_id) is None
-            if record.tokens and (has_no_user or self._is_revoked(request_id, record)):
-                self._confirm_request(request_id)
-            else:
-                others.append(request_id)
-        return others
+        return result if rights is None else self._control.for_user(command, result, rights)
 
     # -- requests
 
@@ -266,7 +361,9 @@ class StateMachine(AccessMachine):
         if identity is None:
             return self._decide(command)
         digest = command.digest or request_hash(command.mutation, command.condition, command.fences)
-        known = self._deduplication.find(identity, digest, self.cluster_time_ms, self.limits)
+        context = self._context
+        now_ms, limits, user_id = context.cluster_time_ms, context.limits, context.user_id
+        known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
         if known is not None:
             return known
         result = self._decide(command)
@@ -276,14 +373,15 @@ class StateMachine(AccessMachine):
             identity,
             digest,
             result,
-            revision=self.revision,
-            now_ms=self.cluster_time_ms,
-            limits=self.limits,
+            revision=context.revision,
+            now_ms=now_ms,
+            limits=limits,
+            user_id=user_id,
         )
         return result
 
     def _decide(self, command: Request) -> Result:
-        plan = self._plan()
+        plan, mutation = self._keys.plan(), command.mutation
         if command.fences:
             refused = refuse_fences(self._lock_requests, command.fences)
             if refused is not None:
@@ -294,134 +392,9 @@ class StateMachine(AccessMachine):
             missed = unmet(plan, command.condition)
             if missed is not None:
                 return bounded_unmet(missed, self.limits.reply_bytes)
-        return self._mutate(plan, command.mutation)
-
-    # -- mutations
-
-    def _plan(self) -> Plan:
-        plan = Plan(self._keyspace, self._leases, self._invariants, self.limits, self.revision + 1)
-        plan.lock_requests = self._lock_requests
-        if keeps_numbers(self.version):
-            plan.keeps_numbers = True
-        if self._guards.count:
-            plan.guards = self._guards
-        return plan
-
-    def _mutate(self, plan: Plan, mutation: Mutation) -> Result:
-        """Execute a mutation. A rejected mutation changes nothing."""
-        result: Result
-        if isinstance(mutation, KeyMutation):
-            result = PLANNERS[type(mutation)](plan, mutation)
-        elif isinstance(mutation, EtcdWrite):
-            result = plan_etcd(plan, mutation, self._history)
-        else:
-            return self._mutate_others(mutation)
-        if isinstance(result, Refused):
-            # An outcome query of the node passes the stored error on to the caller.
-            return concealment.of_blind_write(result, self._blind) if self._blind else result
-        if plan.steps:
-            if self._quotas.by_prefix and (refused := self._quotas.refuse(plan.steps)):
-                return refused
-            if plan.attachments is not None and self.access.lease_quotas:
-                growth = plan.attachments.growth(self._deduplication.user_id)
-                if refused := self._refuse_leases(growth):
-                    return refused
-            self._commit(plan)
-        return result
-
-    def evaluate(self, txn: EtcdTxn) -> EtcdResult | Refused:
-        """Return the result of a valid transaction without puts and deletes, without a log entry.
-
-        This works at every cluster version. Read the ranges as after a command.
-        """
-        plan = self._plan()
-        result = plan_etcd(plan, txn, self._history)
-        assert not plan.steps, "the transaction is read-only"
-        return result
-
-    def _mutate_others(self, mutation: _OtherMutation) -> Result:  # noqa: PLR0911 - one line for each command
-        if isinstance(mutation, AccessCommand):
-            return self._change_access(mutation)
-        if isinstance(mutation, LoginCommand):
-            return self._change_logins(mutation)
-        match mutation:
-            case LeaseGrant():
-                return self._grant_lease(mutation)
-            case EtcdLeaseGrant():
-                return self._grant_etcd_lease(mutation)
-            case Compact():
-                return compact(self._history, mutation.revision, self.revision)
-            case LeaseRevoke():
-                return self._revoke_lease(mutation)
-            case SetInvariant():
-                return self._set_invariant(mutation)
-            case GuardPrefix():
-                return self._guard_prefix(mutation)
-            case Release():
-                return self._release(mutation)
-            case _:
-                assert_never(mutation)
-
-    def _set_invariant(self, command: SetInvariant) -> InvariantResult | Refused:
-        changed = self._invariants.replace(command, self.limits)
-        if isinstance(changed, Refused):
-            return changed
-        self.revision += changed
-        return InvariantResult(command.key, command.is_prefix)
-
-    def _guard_prefix(self, command: GuardPrefix) -> GuardResult | Refused:
-        changed = self._guards.replace(command, self.limits)
-        if isinstance(changed, Refused):
-            return changed
-        self.revision += changed
-        return GuardResult(command.prefix)
-
-    # -- Committing a plan, which has passed all checks and cannot fail
-
-    def _commit(self, plan: Plan) -> None:
-        """Apply the prepared changes of a mutation in order, as one revision."""
-        keyspace, attachments = self._keyspace, plan.attachments
-        for key, record, before, _ in plan.steps:
-            if attachments is not None:
-                attached, lease_id = lease_of(before), lease_of(record)
-                if attached != lease_id:
-                    self._move(key, attached, lease_id, attachments.begun.get(lease_id))
-            if record is None:
-                keyspace.remove(key)
-            else:
-                keyspace.put(key, record)
-        if attachments is not None:
-            self._leases.next_id = attachments.next_id
-        if self._user and self._leases.foreign_keys:
-            self._adopt_keys(plan.steps)
-        self._end_revision(plan.revision, plan.steps)
-
-    def _move(self, key: bytes, attached: int, lease_id: int, ttl_ms: int | None) -> None:
-        leases = self._leases
-        if attached:
-            leases.detach(attached, key)
-        if not lease_id:
-            return
-        is_attributed = self._user and self.version >= LIFE_CYCLES_SINCE
-        if ttl_ms is None:
-            leases.attach(lease_id, key)
-            if is_attributed:
-                self._note_attachment(lease_id, key)
-        else:
-            leases.add(lease_id, ttl_ms, self.cluster_time_ms + ttl_ms, key)
-            if is_attributed:
-                self._own_lease(lease_id)
-
-    def _end_revision(self, revision: int, events: list[Event]) -> None:
-        self.revision = revision
-        if events:
-            done = Revision(
-                revision, self.cluster_time_ms, tuple(events), self._user, self._unix_ms
-            )
-            if self._quotas.by_prefix:
-                self._quotas.account(events)
-            self._history.append(done)
-            self.changes.append(done)
+        if isinstance(mutation, KeyWrite):
+            return self._keys.write(plan, mutation)
+        return self._execute(mutation)
 
     # -- the cluster
 
@@ -442,7 +415,7 @@ class StateMachine(AccessMachine):
             known = ", ".join(sorted(self._members)) or "none"
             message = f"{member.name!a} is no member; the members are: {known}"
             return Refused(Reason.MEMBER_UNKNOWN, message)
-        self._members = self._members | {member.name: member}
+        self._members = {**self._members, member.name: member}
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def _configure(self, command: Configure) -> MemberResult:
@@ -463,6 +436,17 @@ class StateMachine(AccessMachine):
             self._next_version = command.version
         return UpgradeResult(self._next_version)
 
+    def _enter_version(self, version: int) -> None:
+        """Switch to a newer cluster version, at the end of an entry."""
+        if self.version < LIFE_CYCLES_SINCE <= version:
+            self._control.begin_token_deadlines()
+            self._separate_ids()
+        self.version = version
+
+    def _separate_ids(self) -> None:
+        if self._locks.next_token > REVISION_LEAP:  # the cluster was restored from a backup
+            self._control.separate_ids(self.cluster_id)
+
     def _name_cluster(self, command: NameCluster) -> NameResult:
         self.cluster_name = self.cluster_name or command.name
         return NameResult(self.cluster_name)
@@ -474,488 +458,392 @@ class StateMachine(AccessMachine):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
             # The limit on holders per lock has changed, so check whether waiters can now proceed.
-            self._unsettled |= self._lock_requests.locks.keys()
+            self._locks.unsettled |= self._lock_requests.locks.keys()
         self.limits = changed
         return LimitsResult(changed)
 
-    def _discard(self, budget: int) -> None:
+    # -- Queries. The rest of the node reads the state only through these.
+
+    # -- access control and quotas
+
+    def denial(self, command: Command) -> AccessDenial | None:
+        """Return why the mode ON would refuse a command now, or None. The expiry is not checked.
+
+        Use this for `Configure`, and for read-only transactions that do not go through the log.
+        """
+        return self._control.authorizer.denial(command)
+
+    def lease_owner(self, lease_id: int) -> int:
+        """Return the `user_id` of a lease's owner, or 0 if it has none."""
+        return self._leases.owners.user_of(lease_id)
+
+    def lease_user(self, lease_id: int) -> Owner | None:
+        """Return the owner of a lease, or None if the lease has none or does not exist."""
+        user_id = self.lease_owner(lease_id)
+        return self.access.owner(user_id) if user_id else None
+
+    def lock_user(self, command: Release) -> Owner | None:
+        """Return the owner of the lock request that a command would end, or None."""
+        request_id = self._lock_requests.released_by(command)
+        user_id = request_id and self._lock_requests.owners.user_of(request_id)
+        return self.access.owner(user_id) if user_id else None
+
+    def lease_quotas(self) -> list[LeaseQuota]:
+        """Return the users' lease quotas with their use, sorted by user."""
+        access, leases_of = self.access, self._leases.owners.leases_of
+        return sorted(
+            LeaseQuota(access.owner(user_id).name, limit, len(leases_of(user_id)))
+            for user_id, limit in access.lease_quotas.items()
+        )
+
+    def checked_keys(self, caller: Caller, lease_id: int, *, attaches: bool) -> int:
+        """Return the number of keys and locks that are examined if the caller uses a lease."""
+        rights = self.access.rights(caller)
+        if rights is None or rights.allows(Verb.WRITE) or not self.has_lease(lease_id):
+            return 0
+        is_own = self.lease_owner(lease_id) == rights.user_id
+        return 0 if attaches and is_own else self._lease_extent(lease_id)
+
+    def quotas(self) -> Sequence[Quota]:
+        """Return all quotas with their use, sorted by prefix."""
+        return self._keys.quotas.rows()
+
+    # -- reading
+
+    @property
+    def members(self) -> Mapping[str, Member]:
+        """The members with their data directory IDs, by name. The mapping is never mutated."""
+        return self._members
+
+    @property
+    def configuration(self) -> Configure:
+        """The member list. In the initial list, all members are voters and have no address."""
+        return self._configuration or Configure(0, tuple(map(Peer, sorted(self._members))))
+
+    @property
+    def state_bytes(self) -> int:
+        """The total size of all keys and values."""
+        return self._keyspace.size_bytes
+
+    @property
+    def key_count(self) -> int:
+        return len(self._keyspace)
+
+    @property
+    def lease_count(self) -> int:
+        """The number of granted leases, excluding implicit leases created by writes with a TTL."""
+        return self._leases.granted_count
+
+    def amounts(self) -> Amounts:
+        return Amounts(
+            keys=len(self._keyspace),
+            state_bytes=self._keyspace.size_bytes,
+            leases=len(self._leases.table),
+            outcome_bytes=self._deduplication.outcomes.size_bytes,
+            places=len(self._lock_requests),
+            endings=len(self._locks.ended),
+            events=len(self._history),
+            history_bytes=self._history.size_bytes,
+        )
+
+    def totals(self) -> dict[str, int]:
+        """Return the present use of the limits on counts in the whole store, in constant time."""
         outcomes = self._deduplication.outcomes
-        for each in (
-            self._keyspace,
-            self._leases.table,
-            self._history,
-            self._deduplication.sessions.table,
-            outcomes.sequences,
-            outcomes.keyed,
-            self._lock_requests.table,
-            self._ended.table,
-            self._leases.owners,
-            self._leases.foreign_keys,
-            self.access.logins.table,
-            self.access.token_deadlines.table,
-            self._lock_requests.owners,
-            self._deduplication.sessions.owners,
-        ):
-            if each.discarded:
-                each.discard(budget)
+        return {
+            "leases": self._leases.granted_count,
+            "ttl_leases": self._leases.implicit_count,
+            "invariants": self._keys.invariants.count,
+            "guards": self._keys.guards.count,
+            "sessions": self.session_count,
+            "outcome_records": len(outcomes),
+            "outcome_bytes": outcomes.size_bytes,
+        }
 
-    # -- Granting locks
-    # A lock request is granted when it is first in the queues of all its locks and no holder
-    # conflicts with it. Requests never overtake each other, so writers do not starve. A request for
-    # several locks is always exclusive, so granting it cannot unblock others, and one pass is
-    # enough.
-    #
-    # Each log entry grants a limited number of locks, and leaves the rest to the next entry. The
-    # locks with postponed grants are listed in `_unsettled`, which is recomputed when a snapshot is
-    # loaded.
+    def usage(self) -> dict[str, int]:
+        """Return the present use of each adjustable limit that is a maximum. Visits every lock."""
+        locks = self._lock_requests.locks.values()
+        return self.totals() | {
+            "ttl_max_ms": self._leases.largest_ttl_ms(),
+            "waiters_per_lock": max((len(lock.queue) for lock in locks), default=0),
+            "holders_per_lock": max((len(lock.holders) for lock in locks), default=0),
+            "history_bytes": self._history.size_bytes,
+            "state_bytes": self.state_bytes,
+        }
 
-    def _resume_grants(self) -> None:
-        """Grant the locks that the previous log entry had to postpone, in a separate revision."""
-        if not self._unsettled:
-            return
-        before = self.next_token
-        self._settle()
-        if self.next_token != before:
-            self._end_revision(self.revision + 1, [])
+    @property
+    def outcomes_are_full(self) -> bool:
+        """Whether mutations are rejected, because their results cannot be stored for retries."""
+        return self._deduplication.outcomes.are_full(self.limits)
 
-    def _settle(self) -> None:
-        """Grant the requests that have become grantable, in order of lock name."""
-        if self._grants_left <= 0:
-            return
-        names, self._unsettled = self._unsettled, set()
-        for name in sorted(names):
-            self._admit(name)
+    def get(self, key: bytes) -> KeyValue | None:
+        return self._keyspace.entry(key)
 
-    def _park_grants(self) -> None:
-        self._unsettled = pending_locks(
-            self._lock_requests, self._unsettled, self.limits, self.cluster_time_ms
-        )
+    def key_names(self, start: bytes, limit: int) -> list[bytes]:
+        """Return the first `limit` keys from `start` on."""
+        return list(islice(self._keyspace.between(start, None), limit))
 
-    def _admit(self, name: bytes) -> None:
-        lock_requests = self._lock_requests
-        lock = lock_requests.locks.get(name)
-        while lock is not None and lock.queue:
-            if self._grants_left <= 0:
-                self._unsettled.add(name)
-                return
-            request_id = lock.queue[0]
-            record = lock_requests.live(request_id)
-            # Do not grant the lock to a request that is about to expire. The next waiter gets its
-            # turn when the expired request is removed.
-            ending = (
-                record.is_late(self.cluster_time_ms)
-                or request_id in self._ending_requests
-                or record.lease_id in self._ending_leases
-            )
-            if ending or not heads_all(lock_requests, request_id, record, self.limits):
-                return
-            if self.access.mode is _ON and self._is_revoked(request_id, record):
-                late = record._replace(wait_deadline_ms=self.cluster_time_ms)
-                lock_requests.replace(request_id, late)
-                return
-            self._grants_left -= len(record.names)
-            held = self._with_tokens(record)
-            lock_requests.grant(request_id, held)
-            self._note(LockRequestState.GRANTED, request_id, held, record.since_ms)
-
-    def _with_tokens(self, record: LockRequest) -> LockRequest:
-        first = self.next_token
-        self.next_token = first + len(record.names)
-        now_ms = self.cluster_time_ms
-        return record._replace(
-            wait_deadline_ms=None,
-            attach_deadline_ms=now_ms + self.limits.attach_ms,
-            since_ms=now_ms,
-            tokens=tuple(range(first, self.next_token)),
-        )
-
-    def _attach_request(self, request_id: int) -> bool:
-        """Extend a queued request's keepalive deadline; return whether the request exists."""
-        record = self._lock_requests.table.get(request_id)
-        if record is None:
-            return False
-        if not (
-            record.tokens or (self.access.mode is _ON and self._is_revoked(request_id, record))
-        ):
-            until_ms = self.cluster_time_ms + self.limits.attach_ms
-            self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=until_ms))
-        return True
-
-    def _confirm_request(self, request_id: int) -> None:
-        record = self._lock_requests.live(request_id)
-        if record.tokens:
-            self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=None))
-        else:
-            self._attach_request(request_id)
-
-    def _leave(self, request_id: int, ending: Ending) -> None:
-        record = self._lock_requests.remove(request_id)
-        self._unsettled.update(record.names)
-        released = bool(record.tokens) and ending is Ending.RELEASED
-        self._remember(request_id, record.key, ending, short=released)
-        self._note(LockRequestState.ENDED, request_id, record, record.since_ms, ending)
-
-    def _remember(
-        self, request_id: int, key: bytes, ending: Ending, *, short: bool = False
-    ) -> None:
-        """Remember how a lock request finished. `short` selects the shorter retention time."""
-        kept_ms = self.limits.released_ms if short else self.limits.ended_ms
-        self._ended.add(self.cluster_time_ms + kept_ms, request_id, key, ending)
-
-    def _note(
+    def page(
         self,
-        kind: LockRequestState,
-        request_id: int,
-        record: LockRequest,
-        since_ms: int,
-        ending: Ending | None = None,
-    ) -> None:
-        change = LockChange(
-            self.revision + 1,
-            kind,
-            record.key,
-            request_id,
-            record.names,
-            record.tokens,
-            ending,
-            record.lease_id,
-            record.owner,
-            since_ms,
-            self.cluster_time_ms,
-            record.max_hold_ms,
+        start: bytes,
+        end: bytes | None,
+        *,
+        limit: int,
+        max_bytes: int,
+        keys_only: bool = False,
+    ) -> Page:
+        return self._keyspace.page(
+            start, end, limit=limit, max_bytes=max_bytes, keys_only=keys_only
         )
-        self.lock_changes.append(change)
 
-    # -- Leases
-    # When a lease expires or is revoked, its keys are deleted, its lock requests are removed and
-    # its locks pass to the next waiters. All of this happens in one revision.
+    @property
+    def session_count(self) -> int:
+        return len(self._deduplication.sessions)
 
-    def _expire(self) -> None:
-        """Expire overdue leases and lock requests in deadline order, each in its own revision.
+    def invariants(self) -> Sequence[SetInvariant]:
+        """Return all invariants, sorted by (key, is_prefix)."""
+        return self._keys.invariants.rows()
 
-        The work per log entry is limited, but at least one always expires. All of them are selected
-        before any is removed, so that a freed lock is never granted to a request that is expiring.
+    # -- reading the past
+
+    @property
+    def compacted_revision(self) -> int:
+        """The oldest revision that can still be read."""
+        return self._history.compacted_revision
+
+    @property
+    def oldest_event_ms(self) -> int | None:
+        """The cluster time of the oldest event in the history, or None if the history is empty."""
+        return self._history.oldest_ms()
+
+    def read_past(self, page: PageRead) -> bool:
+        """Read more of a page of keys at a past revision; return whether the page is complete.
+
+        Between calls, the state may change or be replaced by a snapshot.
         """
-        deadline_ms = self.next_deadline_ms()
-        if deadline_ms is None or deadline_ms > self.cluster_time_ms:
-            return
-        if self.access.token_deadlines.next_removal_ms is not None:
-            self._remove_expired_tokens()
-        leases, lock_requests = self._due()
-        if self.access.mode is _ON:
-            lock_requests = self._keep_unconfirmed(lock_requests)
-        if not leases and not lock_requests:
-            self._resume_grants()
-            return
-        own = (self._lock_requests.live(request_id) for request_id in lock_requests)
-        self._ending_leases = {record.lease_id for record in own if record.own_lease}
-        self._ending_leases.update(leases)
-        self._ending_requests = frozenset(lock_requests)
-        self._resume_grants()
-        for lease_id in leases:
-            self._end_lease(lease_id, Cause.EXPIRED)
-        for request_id in lock_requests:
-            record = self._lock_requests.table.get(request_id)
-            if record is not None:  # revoking a lease above may already have removed the request
-                waited = record.deadline_ms == record.wait_deadline_ms
-                ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
-                self._end_request(request_id, ending, Cause.EXPIRED)
-        self._ending_leases, self._ending_requests = set(), frozenset()
+        return page.read(self._history, self._keyspace, self.revision)
 
-    def _due(self) -> tuple[list[int], list[int]]:
-        limits, now_ms = self.limits, self.cluster_time_ms
-        left = limits.touched_entries
-        leases: list[int] = []
-        for lease_id in islice(self._leases.due(now_ms), limits.expiries_per_entry):
-            size = self._lease_work(lease_id)
-            if size > left and leases:
-                break
-            left -= size
-            leases.append(lease_id)
-        lock_requests: list[int] = []
-        for request_id in islice(self._lock_requests.due(now_ms), limits.expiries_per_entry):
-            record = self._lock_requests.live(request_id)
-            size = PLACE_ENTRIES + len(record.names)
-            if record.own_lease:
-                size = self._lease_work(record.lease_id)
-            if size > left and (leases or lock_requests):
-                break
-            left -= size
-            lock_requests.append(request_id)
-        return leases, lock_requests
+    def get_at(self, key: bytes, revision: int) -> KeyValue | None:
+        """Read a key at a past revision in a single step, without a bound on the work."""
+        entries = self.page_at(key, key + b"\0", revision, limit=1, max_bytes=1).entries
+        return entries[0] if entries else None
 
-    def _lease_work(self, lease_id: int) -> int:
-        return self._leases.key_count(lease_id) + self._lock_requests.work_of(lease_id)
+    def page_at(
+        self,
+        start: bytes,
+        end: bytes | None,
+        revision: int,
+        *,
+        limit: int,
+        max_bytes: int,
+        keys_only: bool = False,
+    ) -> Page:
+        """Read a page at a past revision in a single step, without a bound on the work."""
+        page = PageRead(start, end, revision, limit=limit, max_bytes=max_bytes, keys_only=keys_only)
+        while not self.read_past(page):
+            pass
+        return page.page()
 
-    def _end_lease(self, lease_id: int, cause: Cause) -> int:
-        """Remove a lease with its keys and lock requests in one revision; return the key count."""
-        ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
-        for request_id in self._lock_requests.of_lease(lease_id):
-            self._leave(request_id, ending)
-        is_etcd = self._leases.live(lease_id)[3]
-        keys = self._leases.end(lease_id)
-        remove = self._keyspace.remove
-        events = [Event(key, None, remove(key), cause) for key in keys]
-        self._settle()
-        changes_locks = self.lock_changes and self.lock_changes[-1].revision > self.revision
-        if events or changes_locks or not is_etcd:
-            self._end_revision(self.revision + 1, events)
-        return len(keys)
+    def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
+        """Return the changes after `revision`, grouped by revision."""
+        return self._history.after(revision, limit, events)
 
-    def _end_request(
-        self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
-    ) -> None:
-        """Remove a lock request. If the client never received the lock, also revoke any lease that
-        was created for the request.
+    def search_history(self, edges: Sequence[bytes], after: int, newest: int) -> Search:
+        """Search a bounded part of the history for the changes of some key ranges."""
+        return search(self._history, edges, after, newest)
+
+    @property
+    def oldest_event_unix_ms(self) -> int:
+        """The wall-clock time of the oldest event in the history, or 0 if it has none."""
+        return oldest_unix_ms(self._history)
+
+    def changed_keys(self, revision: int, count: int) -> tuple[Iterator[bytes], int]:
+        """Return the keys of about `count` events after a retained revision, and the revision up to
+        which they are complete.
         """
-        record = self._lock_requests.live(request_id)
-        unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
-        self._leave(request_id, ending)
-        if with_lease or unused:
-            self._end_lease(record.lease_id, cause)
-            return
-        self._settle()
-        self._end_revision(self.revision + 1, [])
+        events, last = self._history.since(HistoryPoint(revision), count)
+        return map(itemgetter(0), events), self.revision if last is None else last
 
-    def _grant_lease(self, command: LeaseGrant) -> LeaseResult | Refused:
-        refused = self._leases.refuse_grant(command.lease_id, command.ttl_ms, self.limits)
-        if refused := refused or self._refuse_leases():
-            return refused
-        lease_id = self._leases.choose_id() if command.lease_id is None else command.lease_id
-        self._leases.reserve_id(lease_id)
-        self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
-        self._own_lease(lease_id)
-        self.revision += 1
-        return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
+    # -- reading for etcd's API
 
-    def _grant_etcd_lease(self, command: EtcdLeaseGrant) -> LeaseResult | Refused:
-        leases, ttl_ms = self._leases, command.ttl_ms
-        refused = leases.refuse_grant(command.lease_id, ttl_ms, self.limits, is_etcd=True)
-        if refused := refused or self._refuse_leases():
-            return refused
-        lease_id = command.lease_id or leases.choose_etcd_id(self.cluster_id)
-        leases.reserve_id(lease_id)
-        leases.add(lease_id, ttl_ms, self.cluster_time_ms + ttl_ms, is_etcd=True)
-        self._own_lease(lease_id)
-        return LeaseResult(lease_id, ttl_ms, ttl_ms)
+    @property
+    def etcd_floor(self) -> int:
+        """The revision of the last `Compact` command, or -1. kvraft's own API ignores it.
 
-    def _renew_lease(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
-        lease = self._leases.get(command.lease_id)
-        if lease is None:
-            return lease_not_found(command.lease_id)
-        ttl_ms = lease[0]
-        self._leases.renew(command.lease_id, self.cluster_time_ms + ttl_ms)
-        request_id = self._lock_requests.own_request(command.lease_id)
-        if request_id is not None:
-            self._confirm_request(request_id)
-        return LeaseResult(command.lease_id, ttl_ms, ttl_ms)
+        etcd's API can read at a revision that is at least `etcd_floor` and `compacted_revision`. It
+        can watch from a revision that is at least `etcd_floor` and above `compacted_revision`, or
+        from revision 1 while `compacted_revision` is 1, because that revision has no events.
+        """
+        return self._history.floor
 
-    def _revoke_lease(self, command: LeaseRevoke) -> RevokeResult | Refused:
-        if self._leases.get(command.lease_id) is None:
-            return lease_not_found(command.lease_id)
-        return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
+    def evaluate(self, txn: EtcdTxn) -> EtcdResult | Refused:
+        """Return the result of a valid transaction without puts and deletes, without a log entry.
 
-    # -- Locks
-    # Each lock request has a unique key chosen by the client. A retry with that key returns the
-    # current state of the request, not the original response, because the lock may since have been
-    # lost. Finished requests are remembered long enough to recognise delayed retries.
+        This works at every cluster version. Read the ranges as after a command.
+        """
+        plan = self._keys.plan()
+        result = plan_etcd(plan, txn, self._history)
+        assert not plan.steps, "the transaction is read-only"
+        return result
 
-    # -- acquiring
+    def refuse_revision(self, revision: int) -> Refused | None:
+        """Return FUTURE or COMPACTED if etcd's API cannot read at a positive revision, or None."""
+        return refuse_revision(revision, self._history, self.revision)
 
-    def _acquire(self, command: Acquire) -> AcquireResult | Refused:
-        request_id = self._lock_requests.id_of(command.key)
-        if request_id is not None:
-            return self._acquire_again(request_id, command)
-        ended = self.acquisition(command.key)
-        if ended is not None:
-            return ended
-        refused = (
-            self._refuse_memory() or self._refuse_lease(command) or self._refuse_locks(command)
+    def read_range(self, read: RangeRead, limit: int = RANGE_READ_KEYS) -> list[Row] | None:
+        """Return up to `limit` further rows of a range, with a bounded amount of work.
+
+        A call may return fewer rows, or none, before the end: repeat it until `read.is_done`. To
+        get only `read.count`, repeat it with the limit 0 until the count is not None.
+
+        Return None if the history has dropped events that the read needs. `etcd_floor` is ignored.
+        """
+        return read.read(self._history, self._keyspace, self.revision, limit)
+
+    def previous(self, step: Step) -> list[Row] | None:
+        """Return the records that a put replaced or a delete removed, in key order.
+
+        Return None if the history has dropped them. The state must have applied the command.
+        """
+        if not step.outcome:
+            return []
+        if step.moment.revision < self.compacted_revision:
+            return None
+        events, _ = self._history.since(step.moment, step.outcome)
+        return [(key, old) for key, old, _ in islice(events, step.outcome) if old is not None]
+
+    # -- leases
+
+    def has_lease(self, lease_id: int) -> bool:
+        return lease_id in self._leases
+
+    def is_implicit_lease(self, lease_id: int) -> bool:
+        """Return whether a live lease was created by a write with `ttl_ms`, and not granted."""
+        return self._leases.is_implicit(lease_id)
+
+    def describe_lease(self, lease_id: int) -> LeaseDescription | None:
+        """Return a lease with all its keys, or None. The cost grows with the number of keys."""
+        if not self.has_lease(lease_id):
+            return None
+        keys = tuple(self._leases.keys_of(lease_id))
+        return self._describe(lease_id, keys)
+
+    def list_leases(self, after: int, limit: int) -> tuple[list[LeaseDescription], bool]:
+        """Return a page of the leases with IDs above `after`, and whether more leases follow."""
+        ids = list(islice(self._leases.ids_after(after), limit + 1))
+        return [self._describe(lease_id, ()) for lease_id in ids[:limit]], len(ids) > limit
+
+    def _describe(self, lease_id: int, keys: tuple[bytes, ...]) -> LeaseDescription:
+        lease = self._leases.live(lease_id)
+        remaining_ms = max(0, lease.deadline_ms - self.cluster_time_ms)
+        count = self._leases.key_count(lease_id)
+        return LeaseDescription(lease_id, lease.ttl_ms, remaining_ms, keys, count)
+
+    def next_deadline_ms(self) -> int | None:
+        """Return the cluster time of the next expiry or postponed work, or None."""
+        if self._locks.unsettled or self._keys.quotas.counting:
+            return self.cluster_time_ms
+        first = self.access.token_deadlines.next_removal_ms
+        for each in self._leases.next_deadline_ms(), self._lock_requests.next_deadline_ms():
+            if each is not None and (first is None or each < first):
+                first = each
+        return first
+
+    def smallest_ttl_ms(self) -> int | None:
+        return self._leases.smallest_ttl_ms()
+
+    # -- locks
+
+    @property
+    def place_count(self) -> int:
+        """The number of granted and queued lock requests."""
+        return len(self._lock_requests)
+
+    def places(self) -> Iterator[tuple[int, LockRequest]]:
+        """Yield every active lock request with its ID, oldest first."""
+        lock_requests = self._lock_requests
+        return (
+            (request_id, lock_requests.live(request_id))
+            for request_id in lock_requests.table.between(0, None)
         )
-        if refused is not None:
-            return refused
-        record = self._wanted(command)
-        if self._is_free(record):
-            return self._grant_at_once(command, record)
-        if command.wait_ms == 0:
-            request_id = self._lock_requests.choose_id()
-            self._remember(request_id, command.key, Ending.TIMED_OUT, short=True)
-            return AcquireResult(request_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
-        refused = self._refuse_queue(record) or refuse_deadlock(
-            self._lock_requests, record, self.limits
-        )
-        return self._enqueue(command, record) if refused is None else refused
 
-    def _acquire_again(self, request_id: int, command: Acquire) -> AcquireResult | Refused:
-        record = self._lock_requests.live(request_id)
-        asked = (command.names, command.mode, command.capacity, command.owner)
-        same = asked == (record.names, record.mode, record.capacity, record.owner)
-        if command.lease_id is None:
-            same = same and record.own_lease
-        else:
-            same = same and command.lease_id == record.lease_id
-        if not same:
-            message = f"key {shown(command.key)} was used for another acquisition"
-            return Refused(Reason.KEY_REUSED, message)
-        self._attach_request(request_id)
-        return request_state(self._lock_requests, request_id)
+    def holds(self, lock: bytes, token: int) -> bool:
+        """Return whether a current holder of `lock` has this fencing token."""
+        return self._lock_requests.holder(Fence(lock, token)) is not None
 
-    def _wanted(self, command: Acquire) -> LockRequest:
-        now_ms = self.cluster_time_ms
-        return LockRequest(
-            command.key,
-            command.names,
-            int(command.mode),
-            command.capacity,
-            command.lease_id or 0,
-            command.lease_id is None,
-            command.owner,
-            None if command.wait_ms is None else now_ms + command.wait_ms,
-            now_ms + self.limits.attach_ms,
-            command.max_hold_ms,
-            now_ms,
-            (),
-        )
+    def acquisition(self, key: bytes) -> AcquireResult | None:
+        """Return the state of a lock request, or None if it is unknown or no longer remembered."""
+        return self._locks.acquisition(key)
 
     def would_wait(self, command: Acquire) -> bool:
         """Return whether the lock request is queued, or would be queued if it were applied now."""
-        request_id = self._lock_requests.id_of(command.key)
-        if request_id is not None:
-            return not self._lock_requests.live(request_id).tokens
-        return self._ended.get(command.key) is None and not self._is_free(self._wanted(command))
+        return self._locks.would_wait(command)
 
-    def _is_free(self, record: LockRequest) -> bool:
-        locks = [self._lock_requests.locks.get(name) for name in record.names]
-        return all(
-            lock is None or (not lock.queue and admits(lock, record, self.limits)) for lock in locks
-        )
+    def describe_lock(self, name: bytes, limit: int) -> LockDescription | None:
+        return describe_lock(self._lock_requests, name, limit)
 
-    def _grant_at_once(self, command: Acquire, record: LockRequest) -> AcquireResult:
-        """Grant a free lock without queueing. The limit on grants per log entry does not apply."""
-        record = self._with_tokens(self._with_lease(command, record))
-        return self._enter(record, LockRequestState.GRANTED)
+    def list_locks(
+        self, after: bytes | None, prefix: bytes, limit: int
+    ) -> tuple[list[LockDescription], bool]:
+        """Return a page of the locks named after `after`, and whether more locks follow."""
+        return list_locks(self._lock_requests, after, prefix, limit)
 
-    def _enqueue(self, command: Acquire, record: LockRequest) -> AcquireResult:
-        return self._enter(self._with_lease(command, record), LockRequestState.QUEUED)
+    def blockers(self, name: bytes) -> list[str]:
+        """Return a lock's wait chain: a list of owners, each blocked by the next."""
+        return blockers(self._lock_requests, name)
 
-    def _with_lease(self, command: Acquire, record: LockRequest) -> LockRequest:
-        if command.ttl_ms is None:
-            return record
-        lease_id = self._leases.choose_id()
-        self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
-        self._own_lease(lease_id)
-        return record._replace(lease_id=lease_id)
+    def has_places(self, owner: bytes) -> bool:
+        """Return whether an owner holds any lock or waits for one."""
+        return bool(self._lock_requests.of_owner(owner))
 
-    def _enter(self, record: LockRequest, kind: LockRequestState) -> AcquireResult:
-        request_id = self._lock_requests.choose_id()
-        self._lock_requests.add(request_id, record)
-        if self._user:
-            owner = (self._deduplication.user_id, self._caller.credential)
-            self._lock_requests.owners.put(request_id, owner)
-        self._note(kind, request_id, record, record.since_ms)
-        self._end_revision(self.revision + 1, [])
-        return request_state(self._lock_requests, request_id)
-
-    # -- Errors
-
-    def _refuse_memory(self) -> Refused | None:
-        """Reject a new lock request if too many active and finished requests are already stored."""
-        count, limit = len(self._lock_requests) + len(self._ended), self.limits.ended_places
-        if count < limit:
-            return None
-        message = f"{count} acquisitions are remembered, the limit ended_places is {limit}"
-        return Refused(Reason.OVERLOAD, message)
-
-    def _refuse_lease(self, command: Acquire) -> Refused | None:
-        lease_id = command.lease_id
-        if lease_id is None:
-            assert command.ttl_ms is not None, "one of them is set"
-            refused = self._leases.refuse_grant(None, command.ttl_ms, self.limits)
-            return refused or self._refuse_leases()
-        if self._leases.get(lease_id) is None:
-            return lease_not_found(lease_id)
-        if self._leases.is_implicit(lease_id):
-            return lease_is_implicit(lease_id)
-        count, limit = self._lock_requests.lock_count(lease_id), self.limits.locks_per_lease
-        if count + len(command.names) <= limit:
-            return None
-        message = f"lease {lease_id} has {count} locks, the limit locks_per_lease is {limit}"
-        return Refused(Reason.TOO_MANY_LOCKS, message)
-
-    def _refuse_locks(self, command: Acquire) -> Refused | None:
-        for name in command.names:
-            request_id = self._lock_requests.request_of(command.owner, name)
-            if request_id is not None:
-                does = "holds" if self._lock_requests.live(request_id).tokens else "waits for"
-                message = f"owner {shown(command.owner)} {does} lock {shown(name)} already"
-                return Refused(Reason.ALREADY_HELD, message)
-        counted = command.mode == LockMode.COUNTED
-        for name in command.names:
-            lock = self._lock_requests.locks.get(name)
-            if lock is None:
-                continue
-            if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != command.capacity:
-                if lock.mode == LockMode.COUNTED:
-                    use = f"as counted, with a capacity of {lock.capacity}"
-                else:
-                    use = "as exclusive or shared"
-                return Refused(Reason.LOCK_MODE, f"lock {shown(name)} is in use {use}")
-        return None
-
-    def _refuse_queue(self, record: LockRequest) -> Refused | None:
-        limit = self.limits.waiters_per_lock
-        for name in record.names:
-            lock = self._lock_requests.locks.get(name)
-            count = 0 if lock is None else len(lock.queue)
-            if count >= limit:
-                message = (
-                    f"{count} wait for lock {shown(name)}, the limit waiters_per_lock is {limit}"
-                )
-                return Refused(Reason.TOO_MANY_WAITERS, message)
-        return None
-
-    # -- keepalives and confirmations
-
-    def _attach(self, command: Attach) -> AttachResult:
-        return AttachResult(sum(self._attach_request(request_id) for request_id in command.places))
-
-    def _confirm(self, command: Confirm) -> AcquireResult | Refused:
-        request_id = self._lock_requests.id_of(command.key)
-        if request_id is not None:
-            self._confirm_request(request_id)
-        found = self.acquisition(command.key)
-        if found is not None:
-            return found
-        message = f"no acquisition has the key {shown(command.key)}"
-        return Refused(Reason.LOCK_NOT_FOUND, message)
-
-    # -- releasing
-
-    def _release(self, command: Release) -> ReleaseResult | Refused:
+    def lease_extent(self, command: Release | LeaseRevoke) -> int:
+        """Return the number of keys and locks attached to the lease that a command would affect."""
+        if isinstance(command, LeaseRevoke):
+            return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
         request_id = self._lock_requests.released_by(command)
         if request_id is None:
-            return (
-                ReleaseResult(False) if command.key is None else self._release_absent(command.key)
-            )
-        if (
-            command.unless_confirmed
-            and self._lock_requests.live(request_id).attach_deadline_ms is None
-        ):
-            return ReleaseResult(False)
-        self._end_request(request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
-        return ReleaseResult(True)
+            return 0
+        return self._lease_extent(self._lock_requests.live(request_id).lease_id)
 
-    def _release_absent(self, key: bytes) -> ReleaseResult | Refused:
-        """Record the release of an unknown lock request, whose Acquire may still be in flight.
+    def _lease_extent(self, lease_id: int) -> int:
+        return self._leases.key_count(lease_id) + self._lock_requests.lock_count(lease_id)
 
-        A late Acquire must not take the lock, because no client would release it.
-        """
-        if self._ended.get(key) is None:
-            refused = self._refuse_memory()
-            if refused is not None:
-                return refused
-            self._remember(self._lock_requests.choose_id(), key, Ending.RELEASED)
-        return ReleaseResult(False)
+    def guards(self) -> Sequence[GuardPrefix]:
+        """Return all lock-guarded prefixes, in sorted order."""
+        return self._keys.guards.rows()
+
+    # -- snapshots
+
+    def freeze(self) -> FrozenState:
+        """Return a point-in-time view of the state without copying. The caller must release it."""
+        return FrozenState(self._state())
+
+    def successor(self, *, index: int, leap: int) -> Self:
+        """Return the machine of a cluster that is restored from this one. Do not reuse `self`."""
+        return type(self)(self._state().successor(index=index, leap=leap))
+
+    def _state(self) -> State:
+        return State(
+            index=self.index,
+            revision=self.revision,
+            cluster_time_ms=self.cluster_time_ms,
+            next_token=self._locks.next_token,
+            cluster_id=self.cluster_id,
+            cluster_name=self.cluster_name,
+            version=self.version,
+            members=self._members,
+            configuration=self._configuration,
+            limits=self.limits,
+            keyspace=self._keyspace,
+            history=self._history,
+            invariants=self.invariants(),
+            guards=self.guards(),
+            quotas=self.quotas(),
+            leases=self._leases,
+            lock_requests=self._lock_requests,
+            ended=self._locks.ended,
+            deduplication=self._deduplication,
+            access=self.access,
+        )
 
 
 def _described(command: BareCommand | Request) -> str:

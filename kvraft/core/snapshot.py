@@ -83,6 +83,7 @@ from kvraft.core.locks import (
 from kvraft.core.machine import StateMachine
 from kvraft.core.quotas import Quota
 from kvraft.core.results import Ending
+from kvraft.core.state import State
 from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
 
 # -- Loaders for the parts of a state
@@ -119,7 +120,7 @@ class LoadedLeases:
         if implicit is not None:
             self.leases.add(lease_id, *implicit, key)
             return
-        if self.leases.get(lease_id) is None or self.leases.is_implicit(lease_id):
+        if not self.leases.granted(lease_id):
             raise CodecError(f"corrupt snapshot: key {key!r} refers to unknown lease {lease_id}")
         self.leases.attach(lease_id, key)
 
@@ -162,8 +163,10 @@ class LoadedDeduplication:
         session = self.deduplication.sessions.get(session_id)
         if session is None:
             outcomes.drop_below(session_id)
-        elif sequence < session[0]:
-            outcomes.drop_below(session_id, session[0])
+            return
+        first_unacked, _ = session
+        if sequence < first_unacked:
+            outcomes.drop_below(session_id, first_unacked)
 
     def load_key(
         self, completed_ms: int, revision: int, key: bytes, packed: bytes, user_id: int
@@ -341,7 +344,7 @@ class LoadedLockRequests:
 
     def _check_lease(self, request_id: int, record: LockRequest) -> None:
         leases, lease_id = self._leases, record.lease_id
-        if leases.get(lease_id) is None or leases.is_implicit(lease_id):
+        if not leases.granted(lease_id):
             raise CodecError(
                 f"corrupt snapshot: lock request {request_id} refers to unknown lease {lease_id}"
             )
@@ -457,7 +460,7 @@ class StateLoader:
         access = yield from self._access(version)
         sessions, requests = deduplication.sessions, locks.lock_requests
         has_life_cycles = version >= LIFE_CYCLES_SINCE
-        may_be_owned = leases.leases.get if has_life_cycles else leases.leases.granted
+        may_be_owned = leases.leases.table.get if has_life_cycles else leases.leases.granted
         yield from self._owners(Section.LEASE_OWNERS, leases.leases.owners, may_be_owned)
         yield from self._owners(Section.SESSION_OWNERS, sessions.owners, sessions.get)
         yield from self._owners(Section.PLACE_OWNERS, requests.owners, requests.table.get)
@@ -466,8 +469,11 @@ class StateLoader:
             yield from self._life_cycles(access)
             yield from self._foreign_keys(keyspace, leases.leases)
         (yield from self._section(Section.END)).finish()
-        self._loaded = StateMachine(
-            counters,
+        state = State(
+            index=counters.applied_index,
+            revision=counters.revision,
+            cluster_time_ms=counters.cluster_time_ms,
+            next_token=counters.next_token,
             cluster_id=cluster_id,
             cluster_name=cluster_name,
             version=version,
@@ -485,6 +491,7 @@ class StateLoader:
             access=access,
             quotas=quotas,
         )
+        self._loaded = StateMachine(state)
 
     def _peek(self) -> Generator[int, None, tuple[int, int]]:
         """Return the kind and the version of the next section, without consuming its header."""

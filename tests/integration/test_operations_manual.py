@@ -368,12 +368,12 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
 
 
 BUG = """
-from kvraft.core.machine import StateMachine
+from kvraft.core.keys import Keys
 
-def fails(machine, plan, mutation, works=StateMachine._mutate):
-    return 1 // 0 if getattr(mutation, "key", None) == b"bad" else works(machine, plan, mutation)
+def fails(keys, plan, mutation, works=Keys.write):
+    return 1 // 0 if getattr(mutation, "key", None) == b"bad" else works(keys, plan, mutation)
 
-StateMachine._mutate = fails
+Keys.write = fails
 """
 FAILED = re.compile(r"entry (\d+) of term \d+ cannot be applied: ZeroDivisionError: .*'order-7'")
 

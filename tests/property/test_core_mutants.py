@@ -5,12 +5,13 @@ from dataclasses import replace
 import pytest
 from core_campaign import SMALL_PIECES, Campaign
 
-from kvraft.core import conditions, locks, machine, writes
+from kvraft.core import conditions, lock_manager, locks, machine, writes
 from kvraft.core.commands import request_hash
 from kvraft.core.conditions import Operator
 from kvraft.core.deduplication import Deduplication
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History
+from kvraft.core.lock_manager import LockManager
 from kvraft.core.locks import EndedLockRequests
 from kvraft.core.results import ReleaseResult, Unmet
 from kvraft.core.writes import Overlay, Plan
@@ -57,7 +58,7 @@ def condition_comes_before_the_identity(patch):
 
     def wrong(self, command):
         if command.condition is not None:
-            unmet = machine.unmet(self._plan(), command.condition)
+            unmet = machine.unmet(self._keys.plan(), command.condition)
             if unmet is not None:
                 return machine.bounded_unmet(unmet, self.limits.reply_bytes)
         return request(self, command)
@@ -78,9 +79,9 @@ def false_conditions_are_not_recorded(patch):
 def resolve_burns_nothing(patch):
     keep = Deduplication._keep
 
-    def wrong(self, identity, revision, packed, now_ms):
+    def wrong(self, identity, revision, packed, *more):
         if revision:
-            keep(self, identity, revision, packed, now_ms)
+            keep(self, identity, revision, packed, *more)
 
     patch(Deduplication, "_keep", wrong)
 
@@ -135,27 +136,27 @@ def actions_that_write_nothing_take_a_revision(patch):
 
 
 def readers_overtake_a_writer(patch):
-    admits = machine.admits
+    admits = locks.admits
     patch(
-        machine.StateMachine,
+        LockManager,
         "_is_free",
         lambda self, record: all(
-            lock is None or admits(lock, record, self.limits)
-            for lock in map(self._lock_requests.locks.get, record.names)
+            lock is None or admits(lock, record, self._context.limits)
+            for lock in map(self._requests.locks.get, record.names)
         ),
     )
 
 
 def grants_reach_what_is_about_to_end(patch):
-    settle = machine.StateMachine._settle
+    settle = LockManager.settle
 
     def wrong(self):
-        marked = self._ending_leases, self._ending_requests
-        self._ending_leases, self._ending_requests = set(), frozenset()
+        marked = self.ending_leases, self.ending_requests
+        self.ending_leases, self.ending_requests = set(), frozenset()
         settle(self)
-        self._ending_leases, self._ending_requests = marked
+        self.ending_leases, self.ending_requests = marked
 
-    patch(machine.StateMachine, "_settle", wrong)
+    patch(LockManager, "settle", wrong)
 
 
 def several_locks_are_granted_one_by_one(patch):
@@ -163,7 +164,7 @@ def several_locks_are_granted_one_by_one(patch):
         lock = places.locks[record.names[0]]
         return lock.queue[0] == place_id and locks.admits(lock, record, limits)
 
-    patch(machine, "heads_all", wrong)
+    patch(lock_manager, "heads_all", wrong)
 
 
 def endings_are_forgotten_at_once(patch):
@@ -172,7 +173,7 @@ def endings_are_forgotten_at_once(patch):
 
 
 def a_late_cancel_leaves_no_trace(patch):
-    patch(machine.StateMachine, "_release_absent", lambda *_: ReleaseResult(False))
+    patch(LockManager, "release_absent", lambda *_: ReleaseResult(False))
 
 
 def stale_fences_are_ignored(patch):
@@ -184,7 +185,7 @@ def fences_come_after_the_condition(patch):
 
     def wrong(self, command):
         if command.condition is not None:
-            unmet = machine.unmet(self._plan(), command.condition)
+            unmet = machine.unmet(self._keys.plan(), command.condition)
             if unmet is not None:
                 return machine.bounded_unmet(unmet, self.limits.reply_bytes)
         return decide(self, command)
@@ -201,7 +202,7 @@ def ranges_pass_guards(patch):
 
 
 def nobody_waits_for_itself(patch):
-    patch(machine, "refuse_deadlock", lambda *_: None)
+    patch(lock_manager, "refuse_deadlock", lambda *_: None)
 
 
 def fences_are_no_part_of_the_request(patch):

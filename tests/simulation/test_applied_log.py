@@ -50,7 +50,7 @@ def test_a_different_result_on_another_node_is_reported(log, change):
     results = [DeleteResult(0)] if change == "results" else batch.results
     revisions = [9] if change == "revisions" else batch.revisions
     if change == "time":
-        log.machine.cluster_time_ms = 5
+        log.machine._context.cluster_time_ms = 5
     if change == "events":
         log.machine.changes = []
     log.applied_log.compare("B", index, payload, AppliedBatch(results, revisions), log.machine)

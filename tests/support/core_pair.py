@@ -99,7 +99,7 @@ class Pair:
 
     def check_locks(self):
         machine, model = self.machine, self.model
-        assert machine.next_token == model.next_token
+        assert machine._locks.next_token == model.next_token
         assert machine.place_count == len(model.places)
         kept = machine._lock_requests
         assert all([*kept._of_lease.values(), *kept._of_owner.values()]), "else they only grow"

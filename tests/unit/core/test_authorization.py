@@ -130,7 +130,7 @@ def test_a_command_without_a_rule_is_denied_even_to_an_admin(monkeypatch):
 def test_the_fast_path_allows_only_what_the_rules_allow_plainly():
     machine = with_users()
     apply(machine, As(ALICE, SessionOpen()), As(NODE, SessionOpen()), As(BOB, LeaseGrant(5_000, 7)))
-    check, taken = machine._authorizer, 0
+    check, taken = machine._control.authorizer, 0
     identities = [KEY, *(SessionRequestId(session, 1, 1) for session in (1, 2, 3))]
     keys = [b"a/1", b"a/public/1", b"w/1", b"x"]
     puts = [kind(key, b"", *it) for kind in (Put, EtcdPut) for key in keys for it in ((), (7,))]

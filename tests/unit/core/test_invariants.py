@@ -167,7 +167,7 @@ def test_a_key_can_be_deleted_once_it_is_no_longer_immutable():
 def test_a_length_that_no_prefix_has_is_not_looked_up():
     machine = demanding(FIXED, BALANCE, SetInvariant(b"other/", True, minimum=0))
     apply(machine, SetInvariant(b"fixed/", True), SetInvariant(b"acct/", True))
-    assert machine._invariants._lengths == {len(b"other/"): 1}
+    assert machine._keys.invariants._lengths == {len(b"other/"): 1}
 
 
 def test_the_expiry_of_a_lease_ignores_invariants():

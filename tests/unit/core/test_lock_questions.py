@@ -73,4 +73,4 @@ def test_a_waiter_that_can_be_granted_is_not_blocked():
     assert standings(machine, "bc") == "gq"
     assert machine.blockers(b"y") == ["place 3"]
     apply(machine, at=1_000)  # c could be granted to, and ends
-    assert (standings(machine, "c"), machine.next_token) == ("e", 4)
+    assert (standings(machine, "c"), machine._locks.next_token) == ("e", 4)

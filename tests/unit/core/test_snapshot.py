@@ -1,5 +1,6 @@
 """A state as bytes and back: every section, and the first state after a restore."""
 
+import weakref
 from dataclasses import replace
 
 import pytest
@@ -114,11 +115,11 @@ def test_every_field_of_the_machine_is_in_the_encoding():
 
     machine.index += 1
     assert counts_as_new()
-    machine.revision += 1
+    machine._context.revision += 1
     assert counts_as_new()
-    machine.cluster_time_ms += 1
+    machine._context.cluster_time_ms += 1
     assert counts_as_new()
-    machine.next_token += 1
+    machine._locks.next_token += 1
     assert counts_as_new()
     machine._leases.next_id += 1
     assert counts_as_new()
@@ -142,7 +143,7 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
     machine._deduplication.outcomes.add_key(b"new", 60, 1, ABANDONED)
     assert counts_as_new()
-    machine._invariants.replace(SetInvariant(b"i", True, minimum=1), machine.limits)
+    machine._keys.invariants.replace(SetInvariant(b"i", True, minimum=1), machine.limits)
     assert counts_as_new()
     machine._history.compacted_revision += 1
     assert counts_as_new()
@@ -153,46 +154,26 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
 
 
-def test_every_slot_of_the_machine_is_accounted_for():
-    assert StateMachine.__slots__ == ()
-    assert set(State.__slots__) == {
-        "_authorizer",  # of the command that is being applied: no state
-        "_blind",  # the same
-        "_caller",  # the same
-        "_user",  # the same
-        "_unix_ms",  # of the entry that is being applied: no state
-        "_quotas",
-        "access",
-        "audit",  # of the last entry only: no state
-        "commands",  # the same
-        "rights_changed",  # the same
-        "_configuration",
-        "_ended",
-        "_ending_leases",  # of the entry that is being applied: no state
-        "_ending_requests",  # the same
-        "_grants_left",  # the same
-        "_guards",
-        "_history",
-        "_deduplication",
-        "_invariants",
-        "_keyspace",
-        "_leases",
-        "_members",
-        "_next_version",  # between two entries, `version`
-        "_lock_requests",
-        "_unsettled",  # follows from the places
-        "changes",  # of the last entry only: no state
-        "cluster_id",
-        "cluster_name",
-        "cluster_time_ms",
-        "index",
-        "limits",
-        "lock_changes",  # of the last entry only: no state
-        "next_token",
-        "revision",
-        "revisions",  # of the last entry only: no state
-        "version",
+def test_every_attribute_of_the_machine_and_its_parts_is_stored_or_accounted_for():
+    machine = StateMachine()
+    parts = ("_context", "_lessor", "_keys", "_locks", "_lifetimes", "_control")
+    names = {*vars(machine), *(name for it in parts for name in getattr(machine, it).__slots__)}
+    assert {name.lstrip("_") for name in names - {*parts}} - {*State.__slots__} == {
+        *("authorizer", "blind", "caller", "user", "user_id"),  # of the present command
+        *("unix_ms", "ending_leases", "ending_requests", "grants_left"),  # of the present entry
+        *("audit", "changes", "commands", "lock_changes", "revisions", "rights_changed"),  # reports
+        *("requests", "sessions"),  # other names of stored tables
+        "next_version",  # equal to `version` between entries
+        "unsettled",  # follows from the lock requests
     }
+
+
+def test_a_replaced_machine_is_freed_without_a_garbage_collection():
+    """`gc.freeze` would keep a reference cycle, and with it the whole old state, forever."""
+    machine = full()
+    reference = weakref.ref(machine)
+    del machine
+    assert reference() is None
 
 
 def test_the_encoding_of_a_small_state_stays():
@@ -292,11 +273,11 @@ def test_a_restore_reuses_no_ids_and_no_tokens():
     old = machine.revision
     lease_id = apply(machine, LeaseGrant(1_000)).lease_id
     session_id = apply(machine, SessionOpen()).session_id
-    token = machine.next_token
+    token = machine._locks.next_token
     first = restored(loaded(encoding(machine)), index=3)
     assert (first.index, first.cluster_id, dict(first.members)) == (3, 0, {})
     assert first.revision == old + 1 + REVISION_LEAP
-    assert first.next_token == token + REVISION_LEAP
+    assert first._locks.next_token == token + REVISION_LEAP
     assert first.cluster_time_ms == machine.cluster_time_ms
     assert first.get(b"c") == machine.get(b"c")
     assert first.list_leases(0, 9) == machine.list_leases(0, 9)
@@ -338,7 +319,7 @@ def test_a_restore_begins_a_new_history():
 
 
 CHANGES = {
-    Section.COUNTERS: lambda machine: setattr(machine, "next_token", 99),
+    Section.COUNTERS: lambda machine: setattr(machine._locks, "next_token", 99),
     Section.CLUSTER: lambda machine: setattr(machine, "cluster_id", 99),
     Section.MEMBERS: lambda machine: machine._member_disk(MemberDisk(Member("n1", 99))),
     Section.LIMITS: lambda machine: setattr(machine, "limits", ApplyLimits(leases=99)),
@@ -347,18 +328,18 @@ CHANGES = {
     Section.SESSIONS: lambda machine: machine._deduplication.sessions.use(1, 2, 50),
     Section.SESSION_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.sequences),
     Section.KEY_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.keyed),
-    Section.INVARIANTS: lambda machine: machine._invariants.replace(FIRST, machine.limits),
+    Section.INVARIANTS: lambda machine: machine._keys.invariants.replace(FIRST, machine.limits),
     Section.HISTORY: lambda machine: machine._history._chunks[0].causes.__setitem__(0, 2),
     Section.PLACES: lambda machine: machine._lock_requests.replace(
         1, machine._lock_requests.live(1)._replace(attach_deadline_ms=99_999)
     ),
-    Section.ENDED_PLACES: lambda machine: rot_ending(machine._ended.table),
-    Section.GUARDS: lambda machine: machine._guards.replace(GuardPrefix(b"g"), machine.limits),
-    Section.ACCESS: lambda machine: machine._change_access(AddUser("u")),
+    Section.ENDED_PLACES: lambda machine: rot_ending(machine._locks.ended.table),
+    Section.GUARDS: lambda machine: machine._keys.guards.replace(GuardPrefix(b"g"), machine.limits),
+    Section.ACCESS: lambda machine: machine._execute(AddUser("u")),
     Section.LEASE_OWNERS: lambda machine: machine._leases.owners.put(5, (1, 0)),
     Section.SESSION_OWNERS: lambda machine: machine._deduplication.sessions.owners.put(1, (1, 0)),
     Section.PLACE_OWNERS: lambda machine: machine._lock_requests.owners.put(1, (1, 2)),
-    Section.QUOTAS: lambda machine: machine._change_access(SetQuota(b"a", 1)),
+    Section.QUOTAS: lambda machine: machine._execute(SetQuota(b"a", 1)),
     Section.TOKEN_DEADLINES: lambda machine: machine.access.token_deadlines.put(2, 5),
     Section.LOGINS: lambda machine: machine.access.logins.add(bytes(32), Login(RECOVERY, 0)),
     Section.LEASE_QUOTAS: lambda machine: machine.access.lease_quotas.update({1: 5}),

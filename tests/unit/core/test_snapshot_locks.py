@@ -15,7 +15,6 @@ from kvraft.core.layouts import CodecError
 from kvraft.core.limits import REVISION_LEAP
 from kvraft.core.results import AcquireResult, Ending, LockRequestState
 from kvraft.core.snapshot import restored
-from kvraft.core.state import State
 
 SHARED, COUNTED = int(LockMode.SHARED), int(LockMode.COUNTED)
 LEASES = leases((4, 9, 90, 1), (5, 9, 200, 0), (6, 9, 200, 0))
@@ -91,7 +90,7 @@ def test_a_frozen_state_keeps_places_that_have_ended():
     frozen.release()
     assert encoding(machine) != before
     apply(machine)
-    assert not machine._lock_requests.table._views + machine._ended.table._views
+    assert not machine._lock_requests.table._views + machine._locks.ended.table._views
 
 
 def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
@@ -115,7 +114,7 @@ def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
 def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
     machine = with_locks()
     token, number, leases_before = (
-        machine.next_token,
+        machine._locks.next_token,
         machine._lock_requests.next_id,
         machine.lease_count,
     )
@@ -128,7 +127,6 @@ def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
     assert apply(first, Acquire(b"both", (b"x",), lease_id=5)) == AcquireResult(
         number + REVISION_LEAP, LockRequestState.GRANTED, 5, (Fence(b"x", token + REVISION_LEAP),)
     )
-    assert isinstance(first, State)
     assert digest(loaded(encoding(first))) == digest(first)
 
 

@@ -9,11 +9,11 @@ from kvraft.api.execution.gateway import Gateway
 from kvraft.core import authorization, concealment
 from kvraft.core.access import Access
 from kvraft.core.access_commands import Caller, Mode, Verb
-from kvraft.core.access_machine import AccessMachine
 from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import Request, Txn
 from kvraft.core.deduplication import Outcomes
 from kvraft.core.etcd_commands import EtcdPut, EtcdTxn
+from kvraft.core.lock_manager import LockManager
 from kvraft.core.machine import StateMachine
 from kvraft.core.quotas import Quotas
 from kvraft.core.rights import Rights
@@ -121,13 +121,13 @@ def quota_misses_new_keys() -> Patch:
 @mutant(COMMANDS, "state-hash")
 def snapshot_forgets_the_access_mode() -> Patch:
     """Bug: access control is off at a node that has loaded a snapshot."""
-    init = State._init_access  # noqa: SLF001 - the bug is injected here
+    init = StateMachine.__init__
 
-    def switched_off(self: State, access: Access) -> None:
-        access.mode = Mode.OFF
-        init(self, access)
+    def switched_off(self: StateMachine, state: State | None = None) -> None:
+        init(self, state)
+        self.access.mode = Mode.OFF
 
-    return replaced(State, "_init_access", switched_off)
+    return replaced(StateMachine, "__init__", switched_off)
 
 
 @mutant(COMMANDS, "wrong-caller")
@@ -204,15 +204,15 @@ def revocation_ends_all_streams() -> Patch:
 @mutant(LOCKS, "wrong-lock-changes")
 def revoked_holder_loses_its_lock_early() -> Patch:
     """Bug: a holder that may no longer confirm its grant loses the lock before its lease ends."""
-    return replaced(StateMachine, "_keep_unconfirmed", lambda _, overdue: overdue)
+    return replaced(LockManager, "keep_unconfirmed", lambda _, overdue: overdue)
 
 
 @mutant(LOCKS, "wrong-lock-changes")
 def revoked_waiter_is_granted() -> Patch:
     """Bug: a waiter that has lost its right still gets the lock."""
-    is_revoked = AccessMachine._is_revoked  # noqa: SLF001 - the bug is injected here
+    is_revoked = LockManager._is_revoked  # noqa: SLF001 - the bug is injected here
 
-    def of_holders(self: AccessMachine, request_id: int, record: Any) -> bool:
+    def of_holders(self: LockManager, request_id: int, record: Any) -> bool:
         return bool(record.tokens) and is_revoked(self, request_id, record)
 
-    return replaced(AccessMachine, "_is_revoked", of_holders)
+    return replaced(LockManager, "_is_revoked", of_holders)

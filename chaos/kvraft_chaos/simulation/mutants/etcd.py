@@ -9,8 +9,8 @@ from kvraft.core.etcd_commands import Compare, EtcdLeaseGrant, EtcdPut, EtcdRang
 from kvraft.core.etcd_reads import RangeRead, Step
 from kvraft.core.frozen import IMPLICIT
 from kvraft.core.history import History, HistoryPoint
+from kvraft.core.lessor import Lessor
 from kvraft.core.limits import ApplyLimits, RequestLimits
-from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused
 from kvraft.core.snapshot import LoadedHistory, LoadedLeases
 from kvraft.core.versions import FIRST_VERSION
@@ -29,14 +29,14 @@ UPGRADE = "etcd_commands_wait_for_the_upgrade"
 @mutant(COMMANDS, "wrong-revision")
 def etcd_lease_takes_a_revision() -> Patch:
     """Bug: granting a lease of etcd's API creates a revision."""
-    grant = StateMachine._grant_etcd_lease  # noqa: SLF001 - the bug is injected here
+    grant = Lessor.grant_etcd
 
-    def counted(self: StateMachine, command: EtcdLeaseGrant) -> LeaseResult | Refused:
-        result = grant(self, command)
-        self.revision += isinstance(result, LeaseResult)
+    def counted(self: Lessor, command: EtcdLeaseGrant, cluster_id: int) -> LeaseResult | Refused:
+        result = grant(self, command, cluster_id)
+        self._context.revision += isinstance(result, LeaseResult)
         return result
 
-    return replaced(StateMachine, "_grant_etcd_lease", counted)
+    return replaced(Lessor, "grant_etcd", counted)
 
 
 @mutant(COMMANDS, "state-hash")

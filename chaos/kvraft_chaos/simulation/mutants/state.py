@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import blake2b
 from itertools import chain
+from typing import Any
 
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core import machine as core_machine
@@ -17,7 +18,6 @@ from kvraft.core.commands import (
     LeaseKeepAlive,
     Member,
     MemberDisk,
-    Mutation,
     Outcome,
     Reason,
     Request,
@@ -29,8 +29,10 @@ from kvraft.core.deduplication import Deduplication
 from kvraft.core.frozen import FrozenState, Section, section
 from kvraft.core.guards import Invariants
 from kvraft.core.history import Cause, History
+from kvraft.core.keys import Keys, KeyWrite
 from kvraft.core.keyspace import Record
 from kvraft.core.layouts import I64
+from kvraft.core.lifetimes import Lifetimes
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused, Replayed, Resolved, Result, TxnResult, Unmet
@@ -62,7 +64,8 @@ def lease_expired_by_local_clock() -> Patch:
 
     def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch:
         own_ms = int(self.now() * 1000)
-        self.machine.cluster_time_ms = max(self.machine.cluster_time_ms, own_ms)
+        context = self.machine._context  # noqa: SLF001 - the bug is injected here
+        context.cluster_time_ms = max(context.cluster_time_ms, own_ms)
         return apply(self, index, payload)
 
     return replaced(Replica, "apply", by_own_clock)
@@ -72,12 +75,12 @@ def lease_expired_by_local_clock() -> Patch:
 def expiry_without_its_keys() -> Patch:
     """Bug: the keys of an expired lease are not deleted."""
 
-    def end_lease(self: StateMachine, lease_id: int, _cause: Cause) -> int:
+    def end_lease(self: Lifetimes, lease_id: int, _cause: Cause) -> int:
         keys = self._leases.end(lease_id)
-        self.revision += 1
+        self._context.revision += 1
         return len(keys)
 
-    return replaced(StateMachine, "_end_lease", end_lease)
+    return replaced(Lifetimes, "_end_lease", end_lease)
 
 
 @mutant("a_keepalive_counts_once_it_is_committed", "acknowledged-alone")
@@ -109,7 +112,7 @@ def cluster_time_backwards_after_failover() -> Patch:
 
     def as_it_comes(self: StateMachine, index: int, entry: Entry) -> list[Result]:
         if entry.stamp_ms is not None:
-            self.cluster_time_ms = entry.stamp_ms
+            self._context.cluster_time_ms = entry.stamp_ms
         return apply(self, index, entry)
 
     return together(
@@ -126,7 +129,8 @@ def revision_reused_after_restart() -> Patch:
     def of_the_keys(self: StateLoading) -> StateMachine:
         loaded = machine(self)
         page = loaded.page(b"", None, limit=1 << 30, max_bytes=1 << 40, keys_only=True)
-        loaded.revision = max((entry.mod_revision for entry in page.entries), default=1)
+        context = loaded._context  # noqa: SLF001 - the bug is injected here
+        context.revision = max((entry.mod_revision for entry in page.entries), default=1)
         return loaded
 
     return replaced(StateLoading, "machine", of_the_keys)
@@ -212,15 +216,11 @@ def identity_not_bound_to_the_request() -> Patch:
     find = Deduplication.find
 
     def of_any(
-        self: Deduplication,
-        identity: RequestId,
-        request_hash: bytes,
-        now_ms: int,
-        limits: ApplyLimits,
+        self: Deduplication, identity: RequestId, request_hash: bytes, *more: Any
     ) -> Replayed | Refused | None:
-        known = self._look_up(identity, now_ms, limits)
+        known = self._look_up(identity, *more)
         if known is None or isinstance(known, Refused) or known.result is None:
-            return find(self, identity, request_hash, now_ms, limits)
+            return find(self, identity, request_hash, *more)
         return Replayed(known.result, known.revision, known.omitted)
 
     return replaced(Deduplication, "find", of_any)
@@ -241,13 +241,9 @@ def identities_of_a_batch_checked_up_front() -> Patch:
         return apply(self, index, entry)
 
     def finds(
-        self: Deduplication,
-        identity: RequestId,
-        request_hash: bytes,
-        now_ms: int,
-        limits: ApplyLimits,
+        self: Deduplication, identity: RequestId, request_hash: bytes, *more: Any
     ) -> Replayed | Refused | None:
-        known = find(self, identity, request_hash, now_ms, limits)
+        known = find(self, identity, request_hash, *more)
         return None if identity in new else known
 
     def records(
@@ -291,11 +287,11 @@ def resolve_does_not_burn() -> Patch:
     resolve = Deduplication.resolve
 
     def only_looks(
-        self: Deduplication, identity: RequestId, now_ms: int, limits: ApplyLimits
+        self: Deduplication, identity: RequestId, now_ms: int, limits: ApplyLimits, user_id: int
     ) -> Resolved | Refused:
         if _outcome(self, identity) is None:
             return Resolved(None)
-        return resolve(self, identity, now_ms, limits)
+        return resolve(self, identity, now_ms, limits, user_id)
 
     return replaced(Deduplication, "resolve", only_looks)
 
@@ -320,17 +316,17 @@ def session_id_reused_after_restart() -> Patch:
 @mutant("a_refused_operation_takes_all_with_it", "half-applied")
 def transaction_half_applied() -> Patch:
     """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
-    mutate = StateMachine._mutate  # noqa: SLF001 - the bug is injected here
+    write = Keys.write
 
-    def does_what_it_can(self: StateMachine, plan: Plan, mutation: Mutation) -> Result:
+    def does_what_it_can(self: Keys, plan: Plan, mutation: KeyWrite) -> Result:
         if not isinstance(mutation, KeyMutation):
-            return mutate(self, plan, mutation)
+            return write(self, plan, mutation)
         result = PLANNERS[type(mutation)](plan, mutation)
         if plan.steps:
             self._commit(plan)
         return result
 
-    return replaced(StateMachine, "_mutate", does_what_it_can)
+    return replaced(Keys, "write", does_what_it_can)
 
 
 @mutant("a_condition_sees_what_the_command_before_did", "sold-twice")
@@ -343,13 +339,13 @@ def condition_on_the_state_before_the_entry() -> Patch:
         before.clear()
         for each in entry.commands:
             if isinstance(each, Request) and each.condition is not None:
-                before[id(each)] = unmet(self._plan(), each.condition)
+                before[id(each)] = unmet(self._keys.plan(), each.condition)
         return apply(self, index, entry)
 
     def as_decided(self: StateMachine, command: Request) -> Result:
         if command.condition is None:
             return decide(self, command)
-        return before[id(command)] or self._mutate(self._plan(), command.mutation)
+        return before[id(command)] or decide(self, replace(command, condition=None))
 
     return together(
         replaced(StateMachine, "apply", decides_first),
