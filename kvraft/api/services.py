@@ -1,31 +1,20 @@
-"""The node's API as the frontends use it: the table of methods, the gateway, and monitoring.
+"""The node's API as the frontends use it: the methods, the gateway, and monitoring."""
 
-A handler takes a request (or an async iterator of requests) and the request context. It returns a
-response, or streams responses through its third argument. A handler fails by raising CallError,
-which each frontend translates into its own protocol.
-"""
-
-from collections.abc import Callable, Coroutine, Mapping
-from functools import partial
-from operator import methodcaller
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
-
-from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.access.controller import AccessController
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, Wording, wording_of
+from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import ADMIN, METHOD_NEEDS, PER_REQUEST
-from kvraft.api.common.requests import Unreadable
-from kvraft.api.execution.calls import Answering, Calls
-from kvraft.api.execution.gateway import Gateway
+from kvraft.api.common.needs import Unchecked
+from kvraft.api.execution.calls import Calls
+from kvraft.api.execution.gateway import Gateway, Handler
 from kvraft.api.execution.long_responses import Turns
+from kvraft.api.execution.methods import STREAM, TASK, MessageLimits, Method, MethodSpec
 from kvraft.api.execution.strangers import Strangers
-from kvraft.api.execution.traffic import Traffic
+from kvraft.api.execution.traffic import MethodStatistics, Traffic
 from kvraft.api.execution.unary import CallCounter, DataMethod, counted
 from kvraft.api.monitoring.capacity import Capacity, Usage
 from kvraft.api.monitoring.health import Health
@@ -38,6 +27,7 @@ from kvraft.api.native.keys import KeyValueService
 from kvraft.api.native.leases import LeaseService
 from kvraft.api.native.locks import LockService
 from kvraft.api.native.logins import Logins
+from kvraft.api.native.methods import native_methods
 from kvraft.api.native.pipeline import Pipelines
 from kvraft.api.native.sessions import SessionService
 from kvraft.api.native.watches import WatchService
@@ -58,14 +48,6 @@ from kvraft.v1 import (
     watch_pb2,
 )
 
-Handler = Callable[..., Coroutine[Any, Any, Any]]
-_SERIALIZE: Final = methodcaller("SerializeToString")
-_RARE: Final = (
-    "/kvraft.v1.AccessService/",
-    "/kvraft.v1.BacklogService/",
-    "/kvraft.v1.WatchService/History",
-)
-"""The paths of the methods that only operators call."""
 SERVICES: Final = {
     service.full_name: service
     for file in (
@@ -80,43 +62,6 @@ SERVICES: Final = {
     )
     for service in file.DESCRIPTOR.services_by_name.values()
 }
-
-
-class Method:
-    """One method of the API: its handler, and the encoding of its messages."""
-
-    def __init__(
-        self,
-        descriptor: MethodDescriptor,
-        handler: Handler,
-        *,
-        data: DataMethod | None = None,
-        is_encoded: bool = False,
-    ) -> None:
-        """`is_encoded` means that the handler's responses are already bytes."""
-        self.name = f"{descriptor.containing_service.name}/{descriptor.name}"
-        self.handler = handler
-        self.data = data
-        """Set if the method is one read or write, which a frontend can execute without a task."""
-        self.checks_cluster = True
-        """Whether a call fails if it names another cluster."""
-        self.metadata_keys: tuple[str, ...] = ()
-        """The keys of the metadata that the handler gets in its request context."""
-        self.wording: Callable[[CallError], Wording] = wording_of
-        self.is_etcd = False
-        """Whether the method has etcd's message sizes, and clients that repeat cancelled writes."""
-        self.request: Any = GetMessageClass(descriptor.input_type)
-        self.response: Any = GetMessageClass(descriptor.output_type)
-        self.streams_requests: bool = descriptor.client_streaming
-        self.streams_responses: bool = descriptor.server_streaming
-        self.encode: Callable[[Any], bytes] = bytes if is_encoded else _SERIALIZE
-
-    def decode(self, data: bytes) -> Any:
-        """Decode a request. A malformed one becomes a marker object, which the handler rejects."""
-        try:
-            return self.request.FromString(data)
-        except DecodeError:
-            return Unreadable(data)
 
 
 class Figures(NamedTuple):
@@ -180,55 +125,43 @@ class Services:
         self.capacity.add(self._usage)
         self.turns = Turns()
         self.calls = calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
-        keys, sessions = KeyValueService(calls), SessionService(calls)
-        self._leases, locks = LeaseService(calls), LockService(calls)
-        self.pipelines = Pipelines(calls, self.traffic, (keys, self._leases, locks, sessions))
+        self._leases, self.pipelines = LeaseService(calls), Pipelines(calls, self.traffic)
         self.backups = Backups(calls, node)
-        self.cluster = cluster = ClusterService(calls, node, self.host_status)
+        cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
-        access = AccessService(calls, node, self.logins)
         self.backlog = BacklogIndex(lambda: node.machine)
-        watches, backlog = WatchService(calls), BacklogService(calls, self.backlog)
-        services = (keys, self._leases, locks, cluster, sessions, watches, access, backlog)
-        own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
-        self.methods = {
-            f"/{name}/{method.name}": self.method(
-                method,
-                service,
-                own.get(method.name) or getattr(service, method.name),
-                self.gateway,
-                is_encoded=isinstance(service, WatchService),
-            )
-            for (name, descriptor), service in zip(SERVICES.items(), services, strict=True)
-            for method in descriptor.methods
-        }
+        self.sizes = MessageLimits(limits.message_bytes, limits.message_bytes)
+        rows = native_methods(
+            self.sizes,
+            keys=KeyValueService(calls),
+            pipelines=self.pipelines,
+            leases=self._leases,
+            locks=LockService(calls),
+            sessions=SessionService(calls),
+            cluster=cluster,
+            backups=self.backups,
+            watches=WatchService(calls),
+            access=AccessService(calls, node, self.logins),
+            backlog=BacklogService(calls, self.backlog),
+        )
+        self.pipelines.offer(rows)
+        self.methods = {row.path: self.bind(row, self.gateway) for row in rows}
         """The methods of kvraft's own API, by their gRPC path."""
-        for path, method in self.methods.items():
-            if path.startswith(_RARE):
-                self.traffic.add_rare(method.request, method.name)
         self.etcd = None if etcd is None else etcd(self, node)
 
-    def method(
-        self,
-        descriptor: MethodDescriptor,
-        service: object,
-        handler: Handler | Answering,
-        gateway: Gateway,
-        *,
-        is_encoded: bool = False,
-    ) -> Method:
-        """Wrap a handler to reject undecodable requests, check rights, and limit calls."""
+    def bind(self, row: MethodSpec, gateway: Gateway) -> Method:
+        """Return a row's method, which authorizes, limits and counts the calls of its function."""
         traffic, counter = self.traffic, self.unary_calls
-        if isinstance(handler, Answering):
-            describe = partial(handler.describe, service)
-            data = DataMethod(
-                describe, handler.response_type, gateway, traffic, counter, self.turns
-            )
-            return Method(descriptor, data.handle, data=data)
-        need = METHOD_NEEDS.get(descriptor.full_name, ADMIN)
-        checked = handler if need is PER_REQUEST else self.requiring(need, handler)
-        if not descriptor.server_streaming:
-            return Method(descriptor, counted(checked, traffic, counter))
+        if row.kind is not STREAM or row.pipelined is not None:
+            name, waits = f"etcd.{row.name}" if row.is_etcd else row.name, row.waits or row.is_rare
+            statistics = MethodStatistics(name, waits=waits, is_polled=row.is_polled)
+            traffic.add(row.request, statistics, is_rare=row.is_rare)
+        if row.kind not in (TASK, STREAM):
+            data = DataMethod(row.function, row.response, gateway, traffic, counter, self.turns)
+            return Method.of(row, data.handle, data)
+        checked = self.authorizing(row.right, gateway.admitting(row.function))
+        if row.kind is TASK:
+            return Method.of(row, counted(checked, traffic, counter))
 
         async def stream(request: Any, context: RequestContext, send: Handler) -> None:
             try:
@@ -237,14 +170,16 @@ class Services:
             finally:
                 self._streams.count -= 1
 
-        return Method(descriptor, stream, is_encoded=is_encoded)
+        return Method.of(row, stream)
 
-    def requiring(self, need: Requirement, handler: Handler) -> Handler:
+    def authorizing(self, right: Requirement | Unchecked, handler: Handler) -> Handler:
         """Wrap a handler so that its caller needs a right, for the call and for all its reads."""
+        if isinstance(right, Unchecked):
+            return handler
 
         async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
-            await self.access_controller.require(context, need)
-            return await handler(request, context._replace(need=need), *send)
+            await self.access_controller.require(context, right)
+            return await handler(request, context._replace(need=right), *send)
 
         return handle
 

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from kvraft.api.common.errors import STATUS, CallError
+from kvraft.api.common.errors import CallError
 from kvraft.api.services import Services
-from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, trailer_of
+from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, status_for
 
 
 class CallEnded(NamedTuple):
@@ -56,8 +56,8 @@ class InProcessCall:
         try:
             await self._serve()
         except CallError as error:
-            code = grpc.StatusCode[STATUS[error.reason].name]
-            return CallEnded(code, error.message, trailer_of(self._services, error))
+            status = status_for(self._services, self._method, error)
+            return CallEnded(grpc.StatusCode[status.code.name], status.message, status.trailer)
         except asyncio.CancelledError:
             return CallEnded(grpc.StatusCode.CANCELLED, "the call was cancelled")
         return None

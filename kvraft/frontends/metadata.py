@@ -5,8 +5,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvraft.api.common.context import ABSENT, FENCE_KEY, Credential, RequestContext
-from kvraft.api.common.errors import CallError, Wording, invalid, status_of
-from kvraft.api.services import Method, Services
+from kvraft.api.common.errors import CallError, Status, invalid, status_of
+from kvraft.api.execution.methods import Method
+from kvraft.api.services import Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
@@ -77,9 +78,10 @@ def context_of(  # noqa: PLR0917 - the parts of a call
         raise
 
 
-def trailer_of(
-    services: Services, error: CallError, wording: Wording | None = None
-) -> tuple[tuple[str, bytes]]:
-    """Return the trailing metadata of a failed call."""
-    status = status_of(error, services.gateway.endpoints(), wording)
-    return ((DETAILS_KEY, status.SerializeToString()),)
+def status_for(services: Services, method: Method, error: CallError) -> Status:
+    """Return the gRPC status and the trailing metadata of a failed call."""
+    status = method.translate(error)
+    if not status.has_details:
+        return status
+    details = status_of(error, services.gateway.endpoints(), status)
+    return status._replace(trailer=((DETAILS_KEY, details.SerializeToString()),))

@@ -33,8 +33,6 @@ from kvraft.core.results import Refused
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.standard import all_methods
-from kvraft.frontends.http.calls import ENDING
-from kvraft.frontends.http.etcd import PATHS
 from kvraft.frontends.http.server import HttpServer
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.in_memory import MemoryNode
@@ -136,8 +134,7 @@ class ClosedNode:
         """Return whether a frontend offers a method."""
         method, is_own = self.methods[path], path in self.services.methods
         if frontend in ("http", "shared"):
-            is_plain = not method.streams_responses or path in ENDING
-            return (is_own and is_plain) or path in PATHS.values()
+            return bool(method.http_paths)
         if frontend == "pipeline":
             return pipeline_field(method.request) is not None
         return is_own or frontend != "in-process"
@@ -193,7 +190,7 @@ class ClosedNode:
         return Reply("OK", "", self.methods[path].response.FromString(first))
 
     def http_path(self, path: str) -> str:
-        return next((url for url, name in PATHS.items() if name == path), path)
+        return next(iter(self.methods[path].http_paths), path)
 
     async def _over_http(self, frontend, path, request, metadata) -> Reply:
         target = self.http_path(path)

@@ -13,7 +13,7 @@ from kvraft.api.access.controller import STALE_RIGHTS_MS
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.services import Method
+from kvraft.api.execution.methods import Method
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Command, Reason
 from kvraft.etcd import watch_pb2

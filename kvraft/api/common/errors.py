@@ -4,7 +4,7 @@ A command that the state machine rejects has the outcome NOT_APPLIED. If a comma
 for example after a timeout, the outcome depends on whether the command may have been proposed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -123,13 +123,15 @@ cannot be reworded, because their text is stored in the replicated state.
 """
 
 
-class Wording(NamedTuple):
-    """The status code and the text with which a protocol reports an error."""
+class Status(NamedTuple):
+    """The code and the text with which gRPC, or etcd's JSON gateway, reports an error."""
 
     code: StatusCode
     message: str
-    has_details: bool = True
-    """Whether the status also carries kvraft's reason and outcome."""
+    has_details: bool = False
+    """Whether the client also gets kvraft's reason and outcome."""
+    trailer: Sequence[tuple[str, bytes]] = ()
+    """The gRPC metadata with those details, which the frontend adds."""
 
 
 class CallError(Exception):
@@ -147,7 +149,9 @@ class CallError(Exception):
         limit: int | None = None,
         actual: int | None = None,
         more: Mapping[str, str] | None = None,
+        status: Status | None = None,
     ) -> None:
+        """`status` replaces the usual translation of the reason."""
         super().__init__(fact)
         self.reason = reason
         self.outcome = outcome
@@ -157,6 +161,7 @@ class CallError(Exception):
         self.limit = limit
         self.actual = actual
         self.more = more or {}
+        self.status = status
 
     @property
     def message(self) -> str:
@@ -172,21 +177,26 @@ class CallError(Exception):
         )
 
 
-def wording_of(error: CallError) -> Wording:
-    """Return the wording of an error in kvraft's own API."""
-    return Wording(STATUS[error.reason], error.message)
+def translate(error: CallError) -> Status:
+    """Return the status with which kvraft's own API reports an error."""
+    return error.status or Status(STATUS[error.reason], error.message, has_details=True)
 
 
-def failure_error(denied: RequestFailure) -> CallError:
+def status_error(status: Status, reason: Reason = Reason.INVALID) -> CallError:
+    """Return a rejection whose code and text are prescribed by etcd's API or by gRPC."""
+    return CallError(reason, Outcome.NOT_APPLIED, status.message, status=status)
+
+
+def failure_error(failure: RequestFailure) -> CallError:
     """Return the error for a request that the replica rejected or could not complete."""
     return CallError(
-        denied.reason,
-        denied.outcome,
-        denied.message,
-        advice=denied.advice,
-        leader=denied.leader,
-        retry_after_ms=denied.retry_after_ms,
-        more=denied.more,
+        failure.reason,
+        failure.outcome,
+        failure.message,
+        advice=failure.advice,
+        leader=failure.leader,
+        retry_after_ms=failure.retry_after_ms,
+        more=failure.more,
     )
 
 
@@ -244,11 +254,11 @@ def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, 
 
 
 def status_of(
-    error: CallError, endpoints: Mapping[str, str], wording: Wording | None = None
+    error: CallError, endpoints: Mapping[str, str], status: Status | None = None
 ) -> error_pb2.ErrorStatus:
     """Return an error as a protobuf message, for a pipeline reply or a gRPC trailer."""
     reason, metadata = details_of(error, endpoints)
-    code, message, _ = wording or wording_of(error)
+    code, message, *_ = status or translate(error)
     if error.message not in message:  # another protocol's text hides the cause
         metadata["message"] = error.message
     info = error_pb2.ErrorInfo(reason=reason.value, domain=DOMAIN, metadata=metadata)

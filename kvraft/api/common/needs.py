@@ -1,17 +1,12 @@
-"""The right that each method needs. A method without a row needs ADMIN.
+"""The rights that the rows of the method table and single reads can require."""
 
-A method that is one read or write (`Answering`) has no row. `apply` authorizes its command, or its
-`ReadCall` states the need, which is ADMIN by default. Any other method is checked before its
-handler runs. The same need then applies to the handler's reads, unless a read states another.
-"""
-
-from collections.abc import Mapping
+from enum import Enum, auto
 from typing import Final
 
 from kvraft.core.access_commands import Grant, Mode, Verb
 from kvraft.core.machine import StateMachine
 from kvraft.core.rights import Rights
-from kvraft.replica.credentials import Check, Requirement, all_of
+from kvraft.replica.credentials import Check, all_of
 
 
 def _any_user(_machine: StateMachine, _rights: Rights) -> None:
@@ -33,10 +28,21 @@ ANY_USER: Final[Check] = _any_user
 """The request needs a valid credential, but no grant."""
 PUBLIC: Final[Check] = _public
 """The request needs no credential."""
-PER_REQUEST: Final = None
-"""The call opens without a check, because each of its commands, reads and watches is checked. A
-read that states no need of its own needs ADMIN.
-"""
+
+
+class Unchecked(Enum):
+    """The reasons for which a call starts without a check."""
+
+    PER_REQUEST = auto()
+    """Each command, read and watch of the call is authorized instead. A read that states no
+    requirement needs ADMIN.
+    """
+    PROBE = auto()
+    """The method reports only the node's health, even while the node serves nothing else."""
+
+
+PER_REQUEST: Final = Unchecked.PER_REQUEST
+PROBE: Final = Unchecked.PROBE
 
 
 class Visibility:
@@ -84,47 +90,3 @@ class Visibility:
         rights = self.rights
         is_own = rights is not None and machine.lease_owner(lease_id) == rights.user_id
         return is_own or not self.hides(Verb.READ)
-
-
-_ROWS: Final[Mapping[str, Mapping[str, Requirement | None]]] = {
-    "kvraft.v1.KVService": {"Pipeline": PER_REQUEST},
-    "kvraft.v1.LeaseService": {"KeepAlive": PER_REQUEST},
-    "kvraft.v1.LockService": {"Acquire": PER_REQUEST},
-    "kvraft.v1.WatchService": {"Watch History": PER_REQUEST},
-    "kvraft.v1.BacklogService": {"ListRuns ListDeadLetters": PER_REQUEST},
-    "kvraft.v1.ClusterService": {
-        "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ANY_USER,
-        "AddMembers RemoveMember ReplaceMember": OPERATE,
-        "Begin ConfirmMove": START,
-        "TransferLeadership HoldUpgrade StateHash": OPERATE,
-        "SetLimits SetInvariant GuardPrefix": PER_REQUEST,
-        "Snapshot": BACKUP,
-    },
-    "kvraft.v1.AccessService": {
-        "Login WhoAmI": PUBLIC,
-        "Logout": ANY_USER,
-        "UpdateUser RemoveUser RevokeToken SetRole UpdateRole RemoveRole": PER_REQUEST,
-    },
-    "etcdserverpb.KV": {"RangeStream": PER_REQUEST},
-    "etcdserverpb.Watch": {"Watch": PER_REQUEST},
-    "etcdserverpb.Lease": {"LeaseKeepAlive": PER_REQUEST},
-    "etcdserverpb.Cluster": {
-        "MemberList": ANY_USER,
-        "MemberAdd MemberRemove MemberUpdate MemberPromote": OPERATE,
-    },
-    "etcdserverpb.Maintenance": {
-        "Status Alarm": ANY_USER,
-        "Defragment Hash HashKV MoveLeader Downgrade": OPERATE,
-        "Snapshot": BACKUP,
-    },
-    "etcdserverpb.Auth": {"Authenticate AuthStatus": PUBLIC, "UserGet RoleGet": PER_REQUEST},
-    "v3lockpb.Lock": {"Lock Unlock": PER_REQUEST},
-    "v3electionpb.Election": {"Campaign Proclaim Leader Observe Resign": PER_REQUEST},
-}
-METHOD_NEEDS: Final = {
-    f"{service}.{name}": need
-    for service, rows in _ROWS.items()
-    for names, need in rows.items()
-    for name in names.split()
-}
-"""The needs by the method's full name."""

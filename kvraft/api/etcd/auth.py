@@ -9,15 +9,14 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode, Wording, invalid
+from kvraft.api.common.errors import CallError, Status, StatusCode, invalid, status_error
 from kvraft.api.common.needs import ADMIN
 from kvraft.api.etcd.errors import (
     BAD_MANAGEMENT,
     NO_ROLE,
     NO_USER,
     NO_USER_NAME,
-    EtcdError,
-    etcd_wording,
+    etcd_status,
     unimplemented,
 )
 from kvraft.api.etcd.headers import Headers
@@ -57,13 +56,13 @@ BUILT_IN_PREFIX: Final = "kvraft:"
 """Marks a built-in role while an ordinary role has the same name."""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
-NOT_ENABLED: Final = etcd_wording(_FAILED, "authentication is not enabled")
-LOGIN_FAILED: Final = etcd_wording(_INVALID, "authentication failed, invalid user ID or password")
-NO_ROLE_NAME: Final = etcd_wording(_INVALID, "role name is empty")
-NO_PERMISSION: Final = etcd_wording(_INVALID, "permission not given")
-_OF_ENABLING: Final[Mapping[Reason, Wording]] = {
-    Reason.USER_NOT_FOUND: etcd_wording(_FAILED, "root user does not exist"),
-    Reason.ROLE_NOT_GRANTED: etcd_wording(_FAILED, "root user does not have root role"),
+NOT_ENABLED: Final = etcd_status(_FAILED, "authentication is not enabled")
+LOGIN_FAILED: Final = etcd_status(_INVALID, "authentication failed, invalid user ID or password")
+NO_ROLE_NAME: Final = etcd_status(_INVALID, "role name is empty")
+NO_PERMISSION: Final = etcd_status(_INVALID, "permission not given")
+_OF_ENABLING: Final[Mapping[Reason, Status]] = {
+    Reason.USER_NOT_FOUND: etcd_status(_FAILED, "root user does not exist"),
+    Reason.ROLE_NOT_GRANTED: etcd_status(_FAILED, "root user does not have root role"),
 }
 
 
@@ -97,7 +96,7 @@ class AuthService:
     async def _protect_root(self, context: RequestContext, *names: str) -> None:
         """Refuse to take root's rights away while authentication is enabled, as etcd does."""
         if set(names) == {ROOT} and (await self._access(context)).mode is Mode.ON:
-            raise EtcdError(BAD_MANAGEMENT)
+            raise status_error(BAD_MANAGEMENT)
 
     # -- The mode, and logins
 
@@ -114,9 +113,9 @@ class AuthService:
         try:
             return await self._enable(context)
         except CallError as error:
-            if (wording := _OF_ENABLING.get(error.reason)) is None:
+            if (status := _OF_ENABLING.get(error.reason)) is None:
                 raise
-            raise EtcdError(wording, error.reason) from None
+            raise status_error(status, error.reason) from None
 
     async def _enable(self, context: RequestContext) -> Any:
         """Switch access control on. Directly after a start, wait for the members' first reports on
@@ -142,14 +141,14 @@ class AuthService:
         """
         access, gateway = await self._access(context), self._gateway
         if access.mode is Mode.OFF:
-            raise EtcdError(NOT_ENABLED)
+            raise status_error(NOT_ENABLED)
         try:
             token = await self._logins.login(gateway, context, request.name, request.password)
         except CallError as error:
             if error.reason is not Reason.UNAUTHENTICATED:
                 raise
             is_on = gateway.access_controller.mode is Mode.ON
-            raise EtcdError(LOGIN_FAILED if is_on else NOT_ENABLED, error.reason) from None
+            raise status_error(LOGIN_FAILED if is_on else NOT_ENABLED, error.reason) from None
         return self._with_header(pb.AuthenticateResponse(token=token))
 
     # -- Users
@@ -216,7 +215,7 @@ class AuthService:
 
         access = await self._access(context, need)
         if (user := access.users.get(request.name)) is None:
-            raise EtcdError(NO_USER, Reason.USER_NOT_FOUND)
+            raise status_error(NO_USER, Reason.USER_NOT_FOUND)
         return self._with_header(pb.AuthUserGetResponse(roles=_shown(access, user.roles)))
 
     async def UserList(self, _request: object, context: RequestContext) -> Any:
@@ -246,10 +245,10 @@ class AuthService:
     ) -> Any:
         """Set a role's permission on a range, in place of its previous one on the same range."""
         if not request.HasField("perm"):
-            raise EtcdError(NO_PERMISSION)
+            raise status_error(NO_PERMISSION)
         grants = grants_on(request.perm.key, request.perm.range_end)
         if not grants or (verbs := VERBS.get(request.perm.permType)) is None:
-            raise EtcdError(BAD_MANAGEMENT)
+            raise status_error(BAD_MANAGEMENT)
         granted = tuple(grants.pop(verb) for verb in verbs)
         command = ChangeRole(_stored(request.name), granted, tuple(grants.values()))
         return await self._apply(context, command, pb.AuthRoleGrantPermissionResponse())
@@ -275,7 +274,7 @@ class AuthService:
 
         access = await self._access(context, need)
         if (role := _found(access, request.role)) is None:
-            raise EtcdError(NO_ROLE, Reason.ROLE_NOT_FOUND)
+            raise status_error(NO_ROLE, Reason.ROLE_NOT_FOUND)
         permissions = permissions_of(access.grants_of(role))
         return self._with_header(pb.AuthRoleGetResponse(perm=permissions))
 
@@ -285,9 +284,9 @@ class AuthService:
         return self._with_header(pb.AuthRoleListResponse(roles=_shown(access, access.roles)))
 
 
-def _given(name: str, if_empty: Wording) -> str:
+def _given(name: str, if_empty: Status) -> str:
     if not name:
-        raise EtcdError(if_empty)
+        raise status_error(if_empty)
     return name
 
 

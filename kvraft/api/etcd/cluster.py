@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode, Wording
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
-from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
+from kvraft.api.etcd.errors import etcd_status, unimplemented
 from kvraft.api.etcd.headers import Headers, member_id
 from kvraft.api.execution.calls import Calls
 from kvraft.api.native.members import RETRY_FOR_S, RETRY_INTERVAL_S, peer_addresses, reconfigure
@@ -22,10 +22,10 @@ from kvraft.replica.interface import Node
 OVER_HTTP: Final = ("kvraft-protocol", "http")
 """The JSON gateway adds this pair to the metadata of every request."""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
-NOT_FOUND: Final = etcd_wording(StatusCode.NOT_FOUND, "member not found")
-BAD_URLS: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "given member URLs are invalid")
-URL_EXISTS: Final = etcd_wording(_FAILED, "Peer URLs already exists")
-NOT_IN_SYNC: Final = etcd_wording(
+NOT_FOUND: Final = etcd_status(StatusCode.NOT_FOUND, "member not found")
+BAD_URLS: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "given member URLs are invalid")
+URL_EXISTS: Final = etcd_status(_FAILED, "Peer URLs already exists")
+NOT_IN_SYNC: Final = etcd_status(
     _FAILED, "can only promote a learner member which is in sync with leader"
 )
 
@@ -60,13 +60,13 @@ def _address_of(urls: Sequence[str]) -> str:
         try:
             found.add(str(read_address(address)))
         except ValueError:
-            raise EtcdError(BAD_URLS) from None
+            raise status_error(BAD_URLS) from None
         if scheme not in ("http", "https") or "/" in address:
-            raise EtcdError(BAD_URLS)
+            raise status_error(BAD_URLS)
     if len(found) > 1:
         raise unimplemented("a member has only one peer address; give a single peer URL")
     if not found:
-        raise EtcdError(BAD_URLS)
+        raise status_error(BAD_URLS)
     return found.pop()
 
 
@@ -85,7 +85,7 @@ class ClusterService:
         for peer in configuration.peers:
             if member_id(self._calls.gateway.cluster_id, peer) == wanted:
                 return peer
-        raise EtcdError(NOT_FOUND)
+        raise status_error(NOT_FOUND)
 
     def _peer_address(self, name: str) -> str:
         return self._others.urls().get(name, Urls()).peer.partition("://")[2]
@@ -116,9 +116,9 @@ class ClusterService:
         except CallError as error:
             has_advice = error.reason is Reason.MEMBER_SILENT and error.advice
             is_refused = error.reason is Reason.INVALID or has_advice
-            if is_refused and not isinstance(error, EtcdError):
+            if is_refused and error.status is None:
                 text = f"kvraft: {error.message} (see `kvraft member --help`)"
-                raise EtcdError(Wording(_FAILED, text, has_details=False)) from None
+                raise status_error(Status(_FAILED, text)) from None
             raise
 
     async def MemberList(
@@ -138,7 +138,7 @@ class ClusterService:
         address = _address_of(request.peerURLs)
         present = await self._configuration(context)
         if any(self._peer_address(peer.name) == address for peer in present.peers):
-            raise EtcdError(URL_EXISTS)
+            raise status_error(URL_EXISTS)
         name = await self._others.waiting_at(address)
         if name is None:
             raise unimplemented(
@@ -196,5 +196,5 @@ class ClusterService:
             if not self._find(present, request.ID).is_learner:
                 return self._listing(cluster_pb2.MemberPromoteResponse(), present, context)
             if now() + 2 * RETRY_INTERVAL_S >= last_at:
-                raise EtcdError(NOT_IN_SYNC)
+                raise status_error(NOT_IN_SYNC)
             await asyncio.sleep(RETRY_INTERVAL_S)

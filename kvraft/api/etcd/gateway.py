@@ -4,18 +4,17 @@ etcd clients do not retry writes, so the node does: a call waits for a leader, a
 applied exactly once across a failover. The gateway also acts on the client's metadata.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
 from kvraft.api.access.controller import AccessController
 from kvraft.api.common.context import FENCE_KEY, RequestContext
-from kvraft.api.common.errors import CallError, invalid, require
+from kvraft.api.common.errors import CallError, invalid, require, status_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
-from kvraft.api.etcd.errors import NO_LEADER, EtcdError
-from kvraft.api.execution.gateway import Gateway, GetState
-from kvraft.api.services import Handler
+from kvraft.api.etcd.errors import NO_LEADER
+from kvraft.api.execution.gateway import Gateway, GetState, Handler
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Request
 from kvraft.core.limits import RequestLimits
@@ -26,9 +25,6 @@ from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
-METADATA_KEYS: Final = (HAS_LEADER_KEY, FENCE_KEY)
-FENCED_METHODS: Final = ("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn")
-"""The methods that check fencing tokens. All other methods reject a call that has one."""
 
 
 def requires_leader(context: RequestContext) -> bool:
@@ -48,12 +44,12 @@ class EtcdGateway(Gateway):
         access_controller: AccessController,
         limits: ServiceLimits,
         requests: RequestLimits,
-        *,
-        takes_fences: bool,
+        fenced_elsewhere: Sequence[str] = (),
     ) -> None:
+        """With `fenced_elsewhere`, the gateway rejects fencing tokens, and names those methods."""
         super().__init__(access_controller.node, limits, access_controller)
         self._attempts = self._retries = access_controller.node.retries
-        self._requests, self._takes_fences = requests, takes_fences
+        self._requests, self._fenced_elsewhere = requests, fenced_elsewhere
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Apply a command at most once. `Retries.submit` describes the possible outcomes."""
@@ -109,8 +105,8 @@ class EtcdGateway(Gateway):
         """Return a call's fencing tokens; raise CallError if its metadata forbids the call."""
         texts = [text for key, text in context.metadata if key == FENCE_KEY]
         fences = fences_in(",".join(texts), FENCE_KEY) if texts else ()
-        if fences and not self._takes_fences:
-            methods = ", ".join(name.partition("/")[2] for name in FENCED_METHODS)
+        if fences and self._fenced_elsewhere:
+            methods = ", ".join(self._fenced_elsewhere)
             raise invalid(f"{FENCE_KEY}: this method cannot check fences; only {methods} can")
         if fences:
             require(fences_refusal(fences, self._requests))
@@ -147,5 +143,5 @@ class EtcdGateway(Gateway):
         return self._state(context, need, options, None, own_need)
 
 
-def _no_leader() -> EtcdError:
-    return EtcdError(NO_LEADER, Reason.NO_QUORUM)
+def _no_leader() -> CallError:
+    return status_error(NO_LEADER, Reason.NO_QUORUM)

@@ -6,9 +6,8 @@ from functools import partial
 from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import StatusCode, Wording, refused_error, require
+from kvraft.api.common.errors import Status, StatusCode, refused_error, require, status_error
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
-from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import txn_denial
 from kvraft.api.etcd.ranges import (
@@ -33,7 +32,6 @@ from kvraft.api.etcd.transactions import (
     put_command,
 )
 from kvraft.api.execution.calls import (
-    Answering,
     Calls,
     CommandCall,
     ReadCall,
@@ -53,11 +51,11 @@ from kvraft.etcd import kv_pb2
 from kvraft.replica.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 
-_SORTED_STREAM: Final = Wording(
-    StatusCode.UNIMPLEMENTED, "RangeStream does not support custom sort orders", has_details=False
+_SORTED_STREAM: Final = Status(
+    StatusCode.UNIMPLEMENTED, "RangeStream does not support custom sort orders"
 )
-_FILTERED_STREAM: Final = Wording(
-    StatusCode.UNIMPLEMENTED, "RangeStream does not support revision filters", has_details=False
+_FILTERED_STREAM: Final = Status(
+    StatusCode.UNIMPLEMENTED, "RangeStream does not support revision filters"
 )
 
 
@@ -125,9 +123,9 @@ class KeyValueService:
         """Send a range of any size at one revision. The last message has the header and count."""
         check_range(request)
         if request.sort_order != request.NONE and not is_in_key_order(request):
-            raise EtcdError(_SORTED_STREAM)
+            raise status_error(_SORTED_STREAM)
         if has_filters(request):
-            raise EtcdError(_FILTERED_STREAM)
+            raise status_error(_FILTERED_STREAM)
         need = Grant(Verb.READ, *bounds(request.key, request.range_end))
         read = partial(self._gateway.read, context, _options_of(request), need=need)
         get_state: GetState = await future_of(read)
@@ -235,9 +233,3 @@ class KeyValueService:
             return None
         complete = partial(build_txn, request=request, steps=iter(ran), response=response)
         return ResponseAfterWrite(complete, self._max_bytes, _after(result))
-
-    Range = Answering(range, kv_pb2.RangeResponse)  # noqa: A003 - the method above
-    Put = Answering(put, kv_pb2.PutResponse)
-    DeleteRange = Answering(delete_range, kv_pb2.DeleteRangeResponse)
-    Txn = Answering(txn, kv_pb2.TxnResponse)
-    Compact = Answering(compact, kv_pb2.CompactionResponse)

@@ -18,7 +18,6 @@ from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
 from kvraft.api.execution.calls import (
-    Answering,
     Calls,
     CommandCall,
     OpenStreams,
@@ -159,11 +158,6 @@ class LeaseService:
         if isinstance(answer, Answer):
             self._headers.fill(header, answer.revision)
         return result_of(answer, kind)
-
-    LeaseGrant = Answering(grant, lease_pb2.LeaseGrantResponse)
-    LeaseRevoke = Answering(revoke, lease_pb2.LeaseRevokeResponse)
-    LeaseTimeToLive = Answering(time_to_live, lease_pb2.LeaseTimeToLiveResponse)
-    LeaseLeases = Answering(leases, lease_pb2.LeaseLeasesResponse)
 
     async def LeaseKeepAlive(
         self,

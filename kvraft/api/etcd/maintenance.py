@@ -8,10 +8,10 @@ from struct import Struct
 from typing import Any, Final, NoReturn
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode, Wording, require
+from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
 from kvraft.api.common.needs import OPERATE
 from kvraft.api.common.requests import ReadOptions
-from kvraft.api.etcd.errors import EtcdError, etcd_wording, unimplemented
+from kvraft.api.etcd.errors import etcd_status, unimplemented
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.execution.calls import Calls, Send, granted
 from kvraft.api.native.backups import Backups
@@ -32,8 +32,8 @@ HASH_STEP_BYTES: Final = 1 << 20
 LOCAL: Final = ReadOptions(serializable=True)
 _NUMBERS: Final = Struct(">IIqqqq")
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
-NOT_LEADER: Final = etcd_wording(_FAILED, "not leader")
-BAD_TRANSFEREE: Final = etcd_wording(_FAILED, "bad leader transferee")
+NOT_LEADER: Final = etcd_status(_FAILED, "not leader")
+BAD_TRANSFEREE: Final = etcd_status(_FAILED, "bad leader transferee")
 
 
 def lacks_space(status: NodeStatus) -> bool:
@@ -97,7 +97,7 @@ class MaintenanceService:
                 "kvraft: cannot disarm the alarm, because the store still lacks space; the alarm "
                 "ends by itself once there is room, and `kvraft status` shows what to do"
             )
-            raise EtcdError(Wording(_FAILED, text, has_details=False))
+            raise status_error(Status(_FAILED, text))
         return self._with_header(response)
 
     async def Defragment(self, _request: object, _context: RequestContext) -> Any:
@@ -164,10 +164,10 @@ class MaintenanceService:
     ) -> Any:
         node = self._node
         if not self._gateway.is_leader:
-            raise EtcdError(NOT_LEADER)
+            raise status_error(NOT_LEADER)
         by_id = {self._headers.member_id(name): name for name in voters(node.machine.configuration)}
         if (name := by_id.get(request.targetID)) is None:
-            raise EtcdError(BAD_TRANSFEREE)
+            raise status_error(BAD_TRANSFEREE)
         if name != node.name:
             deadline = context.deadline(self._calls.limits)
             with self._gateway.access_controller.audited(context, "TransferLeadership", to=name):

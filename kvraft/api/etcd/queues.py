@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode, Wording
-from kvraft.api.etcd.errors import STOPPED, EtcdError, wording_of
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
+from kvraft.api.etcd.errors import STOPPED, translate
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
 from kvraft.api.execution.calls import Calls
 from kvraft.api.native.watches import HistoryTurns
@@ -32,9 +32,9 @@ Call = Callable[[str, Any, RequestContext], Awaitable[Any]]
 """Calls another method of the etcd API, such as "KV/Txn", with a request."""
 
 
-def recipe_error(text: str, reason: Reason = Reason.INVALID) -> EtcdError:
+def recipe_error(text: str, reason: Reason = Reason.INVALID) -> CallError:
     """Return an error of the Go client's recipes, to which etcd gives no status code."""
-    return EtcdError(Wording(StatusCode.UNKNOWN, text, has_details=False), reason)
+    return status_error(Status(StatusCode.UNKNOWN, text), reason)
 
 
 def if_created(key: bytes, revision: int) -> TxnRequest:
@@ -89,10 +89,10 @@ class Queues:
         try:
             return await self._call(method, request, step)
         except CallError as error:
-            wording = wording_of(error)
-            if wording.code is StatusCode.UNAVAILABLE:
+            status = translate(error)
+            if status.code is StatusCode.UNAVAILABLE:
                 raise
-            raise recipe_error(wording.message, error.reason) from None
+            raise recipe_error(status.message, error.reason) from None
 
     async def wait_until_first(
         self, context: RequestContext, name: bytes, lease_id: int, value: bytes = b""
@@ -206,7 +206,7 @@ class Queues:
                 news.clear()
         except CallError as error:
             if error.reason is Reason.SHUTTING_DOWN:
-                raise EtcdError(STOPPED, error.reason) from None
+                raise status_error(STOPPED, error.reason) from None
             if error.reason is not Reason.COMPACTED:
                 raise
         finally:

@@ -9,8 +9,8 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
-from kvraft.api.common.errors import StatusCode, require
-from kvraft.api.etcd.errors import EtcdError, etcd_wording
+from kvraft.api.common.errors import StatusCode, require, status_error
+from kvraft.api.etcd.errors import etcd_status
 from kvraft.api.etcd.slices import SORTED_ROW_BYTES, Building, HistoryLostError, Workspace
 from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.core.etcd_reads import RangeRead, Row
@@ -20,8 +20,8 @@ from kvraft.etcd import kv_pb2
 
 BATCH_KEYS: Final = 256
 """Number of keys in one step, which takes about 0.5 ms."""
-EMPTY_KEY: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "key is not provided")
-INVALID_SORT: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "invalid sort option")
+EMPTY_KEY: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "key is not provided")
+INVALID_SORT: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "invalid sort option")
 
 _Range = kv_pb2.RangeRequest
 _SORT_ORDERS: Final = frozenset(_Range.SortOrder.values())
@@ -39,9 +39,9 @@ _SORT_KEYS: Final[dict[int, Callable[[Row], Any]]] = {
 def check_range(request: _Range) -> None:
     """Raise etcd's error if a range request is invalid."""
     if not request.key:
-        raise EtcdError(EMPTY_KEY)
+        raise status_error(EMPTY_KEY)
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_KEYS:
-        raise EtcdError(INVALID_SORT)
+        raise status_error(INVALID_SORT)
 
 
 def has_filters(request: _Range) -> bool:

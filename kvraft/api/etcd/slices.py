@@ -6,9 +6,8 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from kvraft.api.common.errors import CallError, StatusCode, Wording
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.common.requests import ReadOptions
-from kvraft.api.etcd.errors import EtcdError
 from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse, LongResponse
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
@@ -37,14 +36,14 @@ class Workspace:
     sorted_rows: int = 0
     expected_bytes: int = 0
 
-    def too_large(self) -> EtcdError:
+    def too_large(self) -> CallError:
         """Return the error for a response that exceeds `max_bytes`."""
         text = (
             f"kvraft: the response is larger than this node's limit of {self.max_bytes} bytes; "
             "set a limit in the request, and read the range in pages"
         )
-        wording = Wording(StatusCode.RESOURCE_EXHAUSTED, text, has_details=False)
-        return EtcdError(wording, Reason.TOO_LARGE)
+        status = Status(StatusCode.RESOURCE_EXHAUSTED, text)
+        return status_error(status, Reason.TOO_LARGE)
 
 
 SORTED_ROW_BYTES: Final = 64

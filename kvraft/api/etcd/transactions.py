@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kvraft.api.common.errors import StatusCode, invalid
-from kvraft.api.etcd.errors import EtcdError, etcd_wording
+from kvraft.api.common.errors import StatusCode, invalid, status_error
+from kvraft.api.etcd.errors import etcd_status
 from kvraft.api.etcd.ranges import EMPTY_KEY, add_rows, build_range, check_range, in_batches
 from kvraft.api.etcd.slices import Building, HistoryLostError, Workspace
 from kvraft.api.execution.long_responses import EncodedResponse
@@ -25,10 +25,10 @@ LIST_ENTRIES: Final = 128
 """etcd's limit on each list of a transaction. A nested transaction gets what its parent leaves."""
 
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
-VALUE_PROVIDED: Final = etcd_wording(_INVALID, "value is provided")
-LEASE_PROVIDED: Final = etcd_wording(_INVALID, "lease is provided")
-TOO_MANY_OPERATIONS: Final = etcd_wording(_INVALID, "too many operations in txn request")
-EMPTY_OPERATION: Final = etcd_wording(_INVALID, "key not found")
+VALUE_PROVIDED: Final = etcd_status(_INVALID, "value is provided")
+LEASE_PROVIDED: Final = etcd_status(_INVALID, "lease is provided")
+TOO_MANY_OPERATIONS: Final = etcd_status(_INVALID, "too many operations in txn request")
+EMPTY_OPERATION: Final = etcd_status(_INVALID, "key not found")
 
 _Compare = kv_pb2.Compare
 _TARGETS: Final[dict[int, tuple[Target, str]]] = {
@@ -53,23 +53,23 @@ def put_command(request: kv_pb2.PutRequest) -> EtcdPut:
     key, value, lease = request.key, request.value, request.lease
     ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
-        raise EtcdError(EMPTY_KEY)
+        raise status_error(EMPTY_KEY)
     if ignore_value and value:
-        raise EtcdError(VALUE_PROVIDED)
+        raise status_error(VALUE_PROVIDED)
     if ignore_lease and lease:
-        raise EtcdError(LEASE_PROVIDED)
+        raise status_error(LEASE_PROVIDED)
     return EtcdPut(key, value, lease, ignore_value, ignore_lease, request.prev_kv)
 
 
 def delete_command(request: kv_pb2.DeleteRangeRequest) -> EtcdDelete:
     if not request.key:
-        raise EtcdError(EMPTY_KEY)
+        raise status_error(EMPTY_KEY)
     return EtcdDelete(request.key, request.range_end, request.prev_kv)
 
 
 def _compare(given: _Compare) -> Compare:
     if not given.key:
-        raise EtcdError(EMPTY_KEY)
+        raise status_error(EMPTY_KEY)
     try:
         (target, field), operator = _TARGETS[given.target], _OPERATORS[given.result]
     except KeyError:
@@ -92,7 +92,7 @@ class TxnReader:
         room -= max(sizes)
         self._entries += sum(sizes)
         if room < 0 or self._entries > ETCD_TXN_ENTRIES or depth > ETCD_TXN_DEPTH:
-            raise EtcdError(TOO_MANY_OPERATIONS)
+            raise status_error(TOO_MANY_OPERATIONS)
         return EtcdTxn(
             tuple([_compare(each) for each in compares]),
             tuple([self._operation(each, room, depth) for each in success]),
@@ -114,7 +114,7 @@ class TxnReader:
             case "request_txn":
                 return self.read(given.request_txn, room, depth + 1)
             case _:
-                raise EtcdError(EMPTY_OPERATION)
+                raise status_error(EMPTY_OPERATION)
 
 
 # -- Responses. The result of a command has only numbers; keys and values come from the history.

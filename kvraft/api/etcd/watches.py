@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from kvraft.api.access.refusals import REASONS
 from kvraft.api.common.buffers import Unanswered
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode
+from kvraft.api.common.errors import CallError, StatusCode, status_error
 from kvraft.api.common.requests import Unreadable
-from kvraft.api.etcd.errors import NO_USER_NAME, EtcdError, wording_of
+from kvraft.api.etcd.errors import NO_USER_NAME, translate
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
@@ -248,7 +248,7 @@ class WatchStream:
             raise error
         elif kind == "none":
             # Authentication was enabled. After this code, a client logs in and resumes its watches.
-            raise EtcdError(NO_USER_NAME._replace(code=StatusCode.UNAVAILABLE), error.reason)
+            raise status_error(NO_USER_NAME._replace(code=StatusCode.UNAVAILABLE), error.reason)
         else:
             error.more = {"credential": kind}
             await self._cancel(watch_id, _cancel_reason(error))
@@ -303,7 +303,7 @@ class WatchStream:
 
 def _cancel_reason(error: CallError) -> str:
     """Return a refusal in the format of Go's errors, which clients compare exactly."""
-    code, message, _ = wording_of(error)
+    code, message, *_ = translate(error)
     return f"rpc error: code = {code.name.title().replace('_', '')} desc = {message}"
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
@@ -194,12 +194,3 @@ class OpenStreams:
         self._stopping = reason
         for stream in self.open:
             stream.stop(reason)
-
-
-class Answering(NamedTuple):
-    """Declares a unary method that is one read or write. `describe` is the service's method that
-    converts a request into a call.
-    """
-
-    describe: Callable[[Any, Any], UnaryCall[Any]]
-    response_type: type

@@ -8,11 +8,11 @@ its keys, and a read states its need (`kvraft.api.common.needs`).
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf
-from typing import Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from kvraft.api.access.audit import AUDITED, Audited, Revocation
 from kvraft.api.access.controller import AccessController, Attempts, Submission, not_caught_up
@@ -37,6 +37,7 @@ from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
+Handler = Callable[..., Coroutine[Any, Any, Any]]
 FRESH_STATE_WAIT_S = 0.25
 """Time for which a node waits to apply the latest writes before it reports its own state."""
 _OFF: Final = Mode.OFF
@@ -104,6 +105,10 @@ class Gateway:
             is_old = node.machine.version < LIFE_CYCLES_SINCE and self._serving.has_caught_up
             return credential if is_old else OUTLIVED
         return credential
+
+    def admitting(self, handler: Handler) -> Handler:
+        """Wrap a handler to check the call's metadata. kvraft's own API declares none."""
+        return handler
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Replicate and apply a command, then call `done` with the result.

@@ -3,13 +3,11 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from types import TracebackType
 from typing import Final, NamedTuple, Self
-
-from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.common.errors import CallError
 from kvraft.core.commands import Outcome, Reason
@@ -18,7 +16,7 @@ from kvraft.replica.contention import Histogram
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.timings import BOUNDS_S, PARTS
-from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
+from kvraft.v1 import kv_pb2
 
 logger = logging.getLogger("kvraft")
 
@@ -34,8 +32,6 @@ REASONS: Final = (OK, UNANSWERED, *(reason.value for reason in Reason))
 """All values of the `reason` label in the request counters."""
 UNREAD: Final = "unread"
 """Value of the `method` metric label for requests that were rejected before being decoded."""
-POLLED: Final = ("ClusterService/Status", "ClusterService/Members", "AccessService/WhoAmI")
-"""The methods that the console itself polls, which its graph of requests omits."""
 PIPELINE_KINDS: Final[Mapping[str, type]] = {
     field.name: getattr(kv_pb2.PipelineCall(), field.name).__class__
     for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
@@ -43,30 +39,14 @@ PIPELINE_KINDS: Final[Mapping[str, type]] = {
 """The request types that a pipeline accepts, by field name."""
 
 
-def _counted_methods() -> Iterator[tuple[type, str]]:
-    for file in (kv_pb2, lease_pb2, lock_pb2, session_pb2, cluster_pb2):
-        for service in file.DESCRIPTOR.services_by_name.values():
-            for method in service.methods:
-                request = GetMessageClass(method.input_type)
-                is_stream = method.client_streaming or method.server_streaming
-                if request in PIPELINE_KINDS.values() or not is_stream:
-                    yield request, f"{service.name}/{method.name}"
-
-
-METHODS: Final[Mapping[type, str]] = dict(_counted_methods())
-
-
-class Method:
+class MethodStatistics:
     """Request statistics of one method since the node started."""
 
-    __slots__ = ("ends", "name", "seconds", "untimed", "waits")
+    __slots__ = ("ends", "is_polled", "name", "seconds", "untimed", "waits")
 
-    def __init__(self, name: str, *, waits: bool = False) -> None:
-        self.name = name
-        self.waits = waits
-        """Whether a request waits for other clients or a password's hash, so that a long one is
-        not a slow request.
-        """
+    def __init__(self, name: str, *, waits: bool = False, is_polled: bool = False) -> None:
+        """`MethodSpec` explains the flags."""
+        self.name, self.waits, self.is_polled = name, waits, is_polled
         self.ends = dict.fromkeys(REASONS, 0)
         """Number of finished requests, by result (OK or an error reason)."""
         self.seconds = Histogram(BOUNDS_S)
@@ -154,7 +134,7 @@ class Timed:
 
     __slots__ = ("_began", "_method", "_traffic", "answer")
 
-    def __init__(self, traffic: "Traffic", method: Method) -> None:
+    def __init__(self, traffic: "Traffic", method: MethodStatistics) -> None:
         self._traffic = traffic
         self._method = method
         self.answer: asyncio.Future[Answer | RequestFailure] | None = None
@@ -195,40 +175,36 @@ class Traffic:
     def __init__(self, node: Node) -> None:
         self.now: Callable[[], float] = node.now
         self.slow = SlowLog(node)
-        self._unread = Method(UNREAD)
-        self._by_request = {request: Method(name) for request, name in METHODS.items()}
-        self.piped = {kind: self._by_request[of] for kind, of in PIPELINE_KINDS.items()}
+        self._unread = MethodStatistics(UNREAD)
+        self._by_request: dict[type, MethodStatistics] = {}
+        self.piped = {"": self._unread}
         """The statistics of each type of pipelined call, by the call's protobuf field name."""
-        self.piped[""] = self._unread
-        self._unused: dict[type, Method] = {}
+        self._unused: dict[type, MethodStatistics] = {}
         self._node = node
         self.activity = ClusterActivity(node.name, self.totals)
 
     def totals(self) -> Activity:
         """Return this node's counters since it started, with the current time in `seconds`."""
-        ends = [each.ends for each in self.methods if not each.name.startswith(POLLED)]
+        ends = [each.ends for each in self.methods if not each.is_polled]
         requests = sum(sum(each.values()) for each in ends)
         errors = requests - sum(each[OK] + each[UNANSWERED] for each in ends)
         commits = self._node.timings.commit
         return Activity(self.now(), requests, errors, sum(commits.counts), commits.sum)
 
     @property
-    def methods(self) -> list[Method]:
+    def methods(self) -> list[MethodStatistics]:
         return [self._unread, *self._by_request.values()]
 
-    def add(self, request: type, name: str, *, waits: bool) -> None:
-        """Keep statistics for a further method, which has requests of the given type."""
-        self._by_request[request] = Method(name, waits=waits)
-
-    def add_rare(self, request: type, name: str) -> None:
-        """Keep statistics for an administrative method, but only from its first call on."""
-        self._unused[request] = Method(name, waits=True)
+    def add(self, request: type, method: MethodStatistics, *, is_rare: bool) -> None:
+        """Keep the statistics of a method, which has requests of the given type."""
+        (self._unused if is_rare else self._by_request)[request] = method
+        self.piped.update((kind, method) for kind, of in PIPELINE_KINDS.items() if of is request)
 
     def refused(self, error: CallError) -> None:
         """Count a request that was rejected before it was decoded."""
         self._unread.ends[end_of(error)] += 1
 
-    def method_of(self, request: object) -> Method:
+    def method_of(self, request: object) -> MethodStatistics:
         kind = type(request)
         if kind in self._unused:
             self._by_request[kind] = self._unused.pop(kind)
@@ -237,7 +213,7 @@ class Traffic:
     def unary(self, request: object) -> Timed:
         return Timed(self, self.method_of(request))
 
-    def finished(self, method: Method, began: float, end: str, index: int | None) -> None:
+    def finished(self, method: MethodStatistics, began: float, end: str, index: int | None) -> None:
         """Count a unary request. `index` is the log index of a write, as for `SlowLog.add`."""
         now = self.now()
         method.ends[end] += 1

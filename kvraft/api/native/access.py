@@ -10,7 +10,7 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, invalid, require
 from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP
 from kvraft.api.common.requests import identity_of, no_choice
-from kvraft.api.execution.calls import Answering, Calls, CommandCall, ReadCall
+from kvraft.api.execution.calls import Calls, CommandCall, ReadCall
 from kvraft.api.native.access_messages import (
     grant_message,
     grant_messages,
@@ -384,15 +384,6 @@ class AccessService:
     def _with_header(self, response: Response) -> Response:
         self._gateway.fill_header(response.header, self._gateway.revision)  # type: ignore[attr-defined]  # every response has one
         return response
-
-    AddUser = Answering(add_user, pb.AddUserResponse)
-    ListUsers = Answering(list_users, pb.ListUsersResponse)
-    CreateToken = Answering(create_token, pb.CreateTokenResponse)
-    ListRoles = Answering(list_roles, pb.ListRolesResponse)
-    CheckAccess = Answering(check_access, pb.CheckAccessResponse)
-    SetQuota = Answering(set_quota, pb.SetQuotaResponse)
-    ListQuotas = Answering(list_quotas, pb.ListQuotasResponse)
-    SetLeaseQuota = Answering(set_lease_quota, pb.SetLeaseQuotaResponse)
 
 
 def _identified(request: Any, command: AccessCommand) -> Command:

@@ -18,7 +18,6 @@ from kvraft.api.common.requests import (
     page_limit,
 )
 from kvraft.api.execution.calls import (
-    Answering,
     Calls,
     CommandCall,
     ReadCall,
@@ -461,14 +460,6 @@ class KeyValueService:
             del response.results[:]
             response.ClearField("unmet")
             fill_txn(response, bounded(result, 0), self._reply_bytes)
-
-    Get = Answering(get, kv_pb2.GetResponse)
-    List = Answering(list, kv_pb2.ListResponse)  # noqa: A003 - the method above
-    Put = Answering(put, kv_pb2.PutResponse)
-    Delete = Answering(delete, kv_pb2.DeleteResponse)
-    CompareAndSet = Answering(compare_and_set, kv_pb2.CompareAndSetResponse)
-    Update = Answering(update, kv_pb2.UpdateResponse)
-    Txn = Answering(txn, kv_pb2.TxnResponse)
 
 
 def _add_entries(response: kv_pb2.ListResponse, entries: Iterable[KeyValue]) -> None:

@@ -12,7 +12,6 @@ from kvraft.api.common.errors import CallError, require
 from kvraft.api.common.needs import ANY_USER, Visibility
 from kvraft.api.common.requests import LINEARIZABLE, Unreadable, identified, least, page_limit
 from kvraft.api.execution.calls import (
-    Answering,
     Calls,
     CommandCall,
     OpenStreams,
@@ -213,11 +212,6 @@ class LeaseService:
         self, response: lease_pb2.RevokeResponse, answer: Answer | RequestFailure
     ) -> None:
         response.deleted = self.calls.result_of(response.header, answer, RevokeResult).deleted
-
-    Grant = Answering(grant, lease_pb2.GrantResponse)
-    Revoke = Answering(revoke, lease_pb2.RevokeResponse)
-    Describe = Answering(describe, lease_pb2.DescribeResponse)
-    List = Answering(list, lease_pb2.LeaseServiceListResponse)  # noqa: A003 - the method above
 
     async def KeepAlive(
         self,

@@ -18,7 +18,6 @@ from kvraft.api.common.requests import (
 )
 from kvraft.api.execution.calls import (
     AcquireCall,
-    Answering,
     Calls,
     CommandCall,
     ReadCall,
@@ -254,12 +253,6 @@ class LockService:
         self, response: lock_pb2.ReleaseResponse, answer: Answer | RequestFailure
     ) -> None:
         response.released = self.calls.result_of(response.header, answer, ReleaseResult).released
-
-    Confirm = Answering(confirm, lock_pb2.ConfirmResponse)
-    Release = Answering(release, lock_pb2.ReleaseResponse)
-    CheckFence = Answering(check_fence, lock_pb2.CheckFenceResponse)
-    Describe = Answering(describe, lock_pb2.LockServiceDescribeResponse)
-    List = Answering(list, lock_pb2.LockServiceListResponse)  # noqa: A003 - the method above
 
     async def Acquire(
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]

@@ -37,6 +37,7 @@ from kvraft.api.execution.calls import (
     UnaryCall,
 )
 from kvraft.api.execution.gateway import GetState
+from kvraft.api.execution.methods import MethodSpec
 from kvraft.api.execution.traffic import (
     OK,
     PIPELINE_KINDS,
@@ -72,19 +73,21 @@ is on, reads that could do without a barrier are also grouped by need, because a
 
 
 class Pipelines(OpenStreams):
-    def __init__(self, calls: Calls, traffic: Traffic, services: Sequence[object]) -> None:
+    def __init__(self, calls: Calls, traffic: Traffic) -> None:
         super().__init__()
         self.calls, self.traffic = calls, traffic
-        self.begin: dict[str, Begin] = {
-            kind: next(getattr(each, kind) for each in services if hasattr(each, kind))
-            for kind in PIPELINE_KINDS
-        }
+        self.begin: dict[str, Begin] = {}
         """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
         self.slicing = asyncio.Lock()
         """Makes streams with large messages take turns, one stream per event loop iteration."""
         self.unanswered = 0
         """Number of unanswered calls on all streams."""
         self.unanswered_limit = calls.limits.all_calls()
+
+    def offer(self, methods: Sequence[MethodSpec]) -> None:
+        """Accept calls of the methods for which `PipelineCall` has a field."""
+        functions = {each.request: each.pipelined or each.function for each in methods}
+        self.begin.update((kind, functions[request]) for kind, request in PIPELINE_KINDS.items())
 
     async def serve(
         self,

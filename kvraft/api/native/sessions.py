@@ -2,7 +2,7 @@
 
 from kvraft.api.common.errors import invalid, refused_error
 from kvraft.api.common.requests import identity_of
-from kvraft.api.execution.calls import Answering, Calls, CommandCall
+from kvraft.api.execution.calls import Calls, CommandCall
 from kvraft.api.native.keys import (
     fill_cas,
     fill_delete,
@@ -76,10 +76,6 @@ class SessionService:
             response.revision = resolved.revision
             response.reply_omitted = resolved.omitted
             fill_reply(response, resolved.result, self.calls.limits.reply_bytes)
-
-    Open = Answering(open, session_pb2.OpenResponse)  # noqa: A003 - the method above
-    Close = Answering(close, session_pb2.CloseResponse)
-    Resolve = Answering(resolve, session_pb2.ResolveResponse)
 
 
 def fill_reply(  # noqa: C901, PLR0912 - one case for each result

@@ -10,20 +10,15 @@ import grpc
 import grpc.aio
 
 from kvraft.api.common.context import ABSENT, Credential, RequestContext
-from kvraft.api.common.errors import CallError
+from kvraft.api.common.errors import CallError, status_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.api.execution.methods import LARGEST_MESSAGE_BYTES, Method
 from kvraft.api.execution.strangers import Claim, Strangers
-from kvraft.api.services import Method, Services
-from kvraft.core.commands import Outcome
+from kvraft.api.services import Services
+from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import all_methods
-from kvraft.frontends.grpc.status import (
-    LARGEST_MESSAGE_BYTES,
-    MessageLimits,
-    StatusError,
-    status_for,
-)
-from kvraft.frontends.metadata import CLUSTER_KEY, context_of
+from kvraft.frontends.metadata import CLUSTER_KEY, context_of, status_for
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
 
@@ -84,16 +79,15 @@ class GrpcioServer:
 class _Codec:
     """Converts a method's messages, and checks their sizes: grpcio has no limits per method."""
 
-    def __init__(self, method: Method, limits: ServiceLimits) -> None:
-        self._method, self._sizes = method, MessageLimits.of(limits, is_etcd=method.is_etcd)
+    def __init__(self, method: Method) -> None:
+        self._method, self._sizes = method, method.sizes
 
     def decode(self, data: bytes, claim: Claim | None = None) -> Any:
         """Decode a request, and add its size to the call's claim."""
         if claim is not None:
             claim.add(len(data))
         if len(data) > self._sizes.receive_bytes:
-            status = self._sizes.request_status(len(data))
-            raise StatusError(status.code, status.message)
+            raise status_error(self._sizes.request_status(len(data)), Reason.TOO_LARGE)
         return self._method.decode(data)
 
     async def decode_each(
@@ -105,8 +99,7 @@ class _Codec:
     def encode(self, response: Any) -> bytes:
         data = self._method.encode(response)
         if len(data) > self._sizes.send_bytes:
-            status = self._sizes.response_status(len(data))
-            raise StatusError(status.code, status.message)
+            raise status_error(self._sizes.response_status(len(data)), Reason.TOO_LARGE)
         return data
 
 
@@ -139,7 +132,7 @@ async def _claimed(strangers: Strangers, context: RequestContext) -> AsyncIterat
 
 def _handler_of(services: Services, method: Method, *, has_certificates: bool) -> Any:
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
-    codec = _Codec(method, services.limits)
+    codec = _Codec(method)
     decode = codec.decode_each if method.streams_requests else codec.decode
     encode, strangers = codec.encode, services.strangers
 
@@ -166,7 +159,7 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
             async with _claimed(strangers, context) as claim:
                 request = decode(request, claim)
                 return await answer(request, context, rpc)
-        except (CallError, StatusError) as error:
+        except CallError as error:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or
             # hundreds of 4 MiB requests could stay in memory until the next garbage collection.
             del request

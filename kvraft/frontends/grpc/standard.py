@@ -1,18 +1,20 @@
 """The standard services of a gRPC server: health, and reflection for tools such as grpcurl."""
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from grpc_health.v1 import health_pb2
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import StatusCode
-from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.errors import Status, StatusCode, status_error
+from kvraft.api.common.needs import ANY_USER, PROBE
 from kvraft.api.common.requests import decoded
 from kvraft.api.execution.calls import Send
-from kvraft.api.services import SERVICES, Method, Services
+from kvraft.api.execution.methods import STREAM, TASK, Method, MethodSpec, path_of
+from kvraft.api.services import SERVICES, Services
 from kvraft.frontends.grpc.reflection import REFLECTION, ReflectionService
-from kvraft.frontends.grpc.status import SHOWN_CHARACTERS, StatusError
+from kvraft.frontends.grpc.status import SHOWN_CHARACTERS
 
 
 def all_methods(services: Services) -> Mapping[str, Method]:
@@ -23,17 +25,19 @@ def all_methods(services: Services) -> Mapping[str, Method]:
         {*SERVICES, _HEALTH.full_name, *(path.split("/")[1] for path in etcd)}
     )
     check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
-    # Health checks need no credential, because probes have none.
-    reflect = services.requiring(ANY_USER, reflection.serve)
-    standard = {
-        f"/{_HEALTH.full_name}/Check": Method(check, health.check),
-        f"/{_HEALTH.full_name}/Watch": Method(watch, health.watch),
+    row = partial(MethodSpec, sizes=services.sizes, checks_cluster=False)
+    rows = {
+        f"/{_HEALTH.full_name}/Check": row(check, health.check, TASK, PROBE),
+        f"/{_HEALTH.full_name}/Watch": row(watch, health.watch, STREAM, PROBE),
         # Older gRPC packages lack the types of `List`. Its request is empty, so any type will do.
-        f"/{_HEALTH.full_name}/List": Method(check, health.list, is_encoded=True),
-        f"/{REFLECTION.full_name}/{describe.name}": Method(describe, reflect),
+        f"/{_HEALTH.full_name}/List": row(check, health.list, TASK, PROBE, encode=bytes),
+        path_of(describe): row(describe, reflection.serve, STREAM, ANY_USER),
     }
-    for method in standard.values():
-        method.checks_cluster = False
+    # These methods do not count towards the limits, so that an overloaded node answers its probes.
+    standard = {
+        path: Method.of(each, services.authorizing(each.right, each.function))
+        for path, each in rows.items()
+    }
     return {**services.methods, **etcd, **standard}
 
 
@@ -65,7 +69,7 @@ class HealthService:
         name = decoded(request).service
         if name not in NAMES:
             text = f"there is no service {name[:SHOWN_CHARACTERS]!r}"
-            raise StatusError(StatusCode.NOT_FOUND, text)
+            raise status_error(Status(StatusCode.NOT_FOUND, text))
         if name != LIVENESS:
             await self._health.check()
         return self._response(name)

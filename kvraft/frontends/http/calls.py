@@ -18,7 +18,8 @@ from google.protobuf.message import Message
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import STATUS as CODES
 from kvraft.api.common.errors import CallError, StatusCode, details_of
-from kvraft.api.services import Method, Services
+from kvraft.api.execution.methods import Method
+from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
@@ -208,10 +209,6 @@ IN_JSON: Final = {
     "kvraft-fence": "only supported for /v1/kv; set `fences` in the body instead",
 }
 """Headers that are not allowed when calling a gRPC method over HTTP, each with its error text."""
-ENDING: Final = ("/kvraft.v1.LockService/Acquire", "/kvraft.v1.LeaseService/KeepAlive")
-"""The streaming gRPC methods that can be called over HTTP. Each finishes after a single request,
-and its last message becomes the HTTP response.
-"""
 
 
 def idempotency_key(request: Request) -> bytes | None:
@@ -272,7 +269,7 @@ class Rpcs:
             hint = f"; did you mean {meant[0]}?" if meant else ""
             raise HttpError(404, "METHOD_NOT_FOUND", f"there is no method {name}{hint}")
         refuse_headers(request, IN_JSON)
-        if method.streams_responses and name not in ENDING:
+        if name not in method.http_paths:
             raise invalid(f"streaming method {name} requires gRPC; for watches, use GET /v1/watch")
         try:
             body = request.body or b"{}"

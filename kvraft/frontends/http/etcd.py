@@ -14,11 +14,12 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, StatusCode, Wording, status_of
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error, status_of
 from kvraft.api.etcd.cluster import OVER_HTTP
-from kvraft.api.etcd.errors import EtcdError, etcd_wording, wording_of
+from kvraft.api.etcd.errors import etcd_status, translate
 from kvraft.api.etcd.maintenance import ETCD_VERSION, lacks_space
-from kvraft.api.services import Method, Services
+from kvraft.api.execution.methods import Method
+from kvraft.api.services import Services
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import (
     FOR_DATA,
@@ -37,80 +38,8 @@ from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
 from kvraft.frontends.metadata import context_of
 from kvraft.v1 import error_pb2
 
-PREFIXES: Final = ("/v3/", "/v3beta/")
 VERSION_PATH: Final = "/version"
 HEALTH_PATH: Final = "/health"
-_BY_SERVICE: Final = {
-    "etcdserverpb.KV": {
-        "kv/range": "Range",
-        "kv/put": "Put",
-        "kv/deleterange": "DeleteRange",
-        "kv/txn": "Txn",
-        "kv/compaction": "Compact",
-    },
-    "etcdserverpb.Watch": {"watch": "Watch"},
-    "etcdserverpb.Lease": {
-        "lease/grant": "LeaseGrant",
-        "lease/keepalive": "LeaseKeepAlive",
-        "lease/revoke": "LeaseRevoke",
-        "lease/timetolive": "LeaseTimeToLive",
-        "lease/leases": "LeaseLeases",
-        "kv/lease/revoke": "LeaseRevoke",
-        "kv/lease/timetolive": "LeaseTimeToLive",
-        "kv/lease/leases": "LeaseLeases",
-    },
-    "etcdserverpb.Cluster": {
-        "cluster/member/add": "MemberAdd",
-        "cluster/member/remove": "MemberRemove",
-        "cluster/member/update": "MemberUpdate",
-        "cluster/member/list": "MemberList",
-        "cluster/member/promote": "MemberPromote",
-    },
-    "etcdserverpb.Maintenance": {
-        "maintenance/alarm": "Alarm",
-        "maintenance/status": "Status",
-        "maintenance/defragment": "Defragment",
-        "maintenance/hash": "Hash",
-        "maintenance/hashkv": "HashKV",
-        "maintenance/snapshot": "Snapshot",
-        "maintenance/transfer-leadership": "MoveLeader",
-        "maintenance/downgrade": "Downgrade",
-    },
-    "etcdserverpb.Auth": {
-        "auth/enable": "AuthEnable",
-        "auth/disable": "AuthDisable",
-        "auth/status": "AuthStatus",
-        "auth/authenticate": "Authenticate",
-        "auth/user/add": "UserAdd",
-        "auth/user/get": "UserGet",
-        "auth/user/list": "UserList",
-        "auth/user/delete": "UserDelete",
-        "auth/user/changepw": "UserChangePassword",
-        "auth/user/grant": "UserGrantRole",
-        "auth/user/revoke": "UserRevokeRole",
-        "auth/role/add": "RoleAdd",
-        "auth/role/get": "RoleGet",
-        "auth/role/list": "RoleList",
-        "auth/role/delete": "RoleDelete",
-        "auth/role/grant": "RoleGrantPermission",
-        "auth/role/revoke": "RoleRevokePermission",
-    },
-    "v3lockpb.Lock": {"lock/lock": "Lock", "lock/unlock": "Unlock"},
-    "v3electionpb.Election": {
-        "election/campaign": "Campaign",
-        "election/proclaim": "Proclaim",
-        "election/leader": "Leader",
-        "election/observe": "Observe",
-        "election/resign": "Resign",
-    },
-}
-PATHS: Final = {
-    prefix + path: f"/{service}/{method}"
-    for prefix in PREFIXES
-    for service, methods in _BY_SERVICE.items()
-    for path, method in methods.items()
-}
-"""Maps each HTTP path to the gRPC path of its method."""
 
 # -- Errors
 
@@ -136,30 +65,30 @@ _CODE_OF_STATUS: Final = {
     500: StatusCode.INTERNAL,
 }
 _AS_JSON: Final[Headers] = (("Content-Type", JSON_TYPE),)
-_NOT_FOUND: Final = Wording(StatusCode.NOT_FOUND, "Not Found")
-_NOT_ALLOWED: Final = Wording(StatusCode.UNIMPLEMENTED, "Method Not Allowed")
-_TOO_LARGE: Final = etcd_wording(StatusCode.INVALID_ARGUMENT, "request is too large")
+_NOT_FOUND: Final = Status(StatusCode.NOT_FOUND, "Not Found")
+_NOT_ALLOWED: Final = Status(StatusCode.UNIMPLEMENTED, "Method Not Allowed")
+_TOO_LARGE: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "request is too large")
 
 
 def error_response(error: CallError | HttpError) -> Response:
     """Return the response to a request that failed outside its method, in etcd's format."""
     if isinstance(error, CallError):
-        return _failure(wording_of(error))
+        return _failure(translate(error))
     if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
         return _failure(_TOO_LARGE)
     code = _CODE_OF_STATUS.get(error.status, StatusCode.INVALID_ARGUMENT)
-    return _failure(Wording(code, str(error)))._replace(status=error.status)
+    return _failure(Status(code, str(error)))._replace(status=error.status)
 
 
-def _failure(wording: Wording, *details: object, in_stream: bool = False) -> Response:
-    content = {"code": wording.code, "message": wording.message}
+def _failure(status: Status, *details: object, in_stream: bool = False) -> Response:
+    content = {"code": status.code, "message": status.message}
     body = to_json({**content, "details": details} if details else content)
-    status = HTTP_STATUS.get(wording.code, 500)
-    return Response(status, _AS_JSON, b'{"error":%b}\n' % body if in_stream else body)
+    code = HTTP_STATUS.get(status.code, 500)
+    return Response(code, _AS_JSON, b'{"error":%b}\n' % body if in_stream else body)
 
 
-def _invalid(text: str) -> EtcdError:
-    return EtcdError(Wording(StatusCode.INVALID_ARGUMENT, text, has_details=False))
+def _invalid(text: str) -> CallError:
+    return status_error(Status(StatusCode.INVALID_ARGUMENT, text))
 
 
 # -- Requests
@@ -223,7 +152,7 @@ class EtcdJsonApi:
     def __init__(self, services: Services, methods: Mapping[str, Method]) -> None:
         """`methods` are the methods of the etcd API, by their gRPC path."""
         self._services = services
-        self._methods = {path: methods[name] for path, name in PATHS.items()}
+        self._methods = {path: each for each in methods.values() for path in each.http_paths}
         self._converting = asyncio.Lock()
 
     async def call(self, request: Request, _query: Query) -> Response | None:
@@ -249,12 +178,12 @@ class EtcdJsonApi:
 
     def _failure(self, method: Method, error: CallError) -> Response:
         """Return the response to a failed call, with the details that a gRPC status would have."""
-        wording, details = method.wording(error), []
-        if wording.has_details:
-            for each in status_of(error, self._services.gateway.endpoints(), wording).details:
+        status, details = method.translate(error), []
+        if status.has_details:
+            for each in status_of(error, self._services.gateway.endpoints(), status).details:
                 info = MessageToDict(error_pb2.ErrorInfo.FromString(each.value))
                 details.append({"@type": each.type_url, **info})
-        return _failure(wording, *details, in_stream=method.streams_responses)
+        return _failure(status, *details, in_stream=method.streams_responses)
 
     def _context(self, request: Request, method: Method) -> RequestContext:
         """Create a call's context. Metadata is accepted with or without etcd's header prefix."""

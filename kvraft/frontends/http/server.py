@@ -13,6 +13,7 @@ from typing import Final
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.needs import ANY_USER
+from kvraft.api.etcd.methods import HTTP_PREFIXES as ETCD_PREFIXES
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Outcome, Reason
@@ -301,13 +302,13 @@ class HttpServer:
         )
 
     def _failure(self, request: Request, error: CallError | HttpError) -> Response:
-        if request.path.startswith(etcd.PREFIXES):
+        if request.path.startswith(ETCD_PREFIXES):
             return etcd.error_response(error)
         return problem_of(error, self._services).response()
 
     async def _through_handover(self, serve: Route, request: Request) -> Response | None:
         """Serve a request, and repeat it briefly if a change of leader has rejected it."""
-        if request.path.startswith(etcd.PREFIXES):  # the etcd API waits for a leader by itself
+        if request.path.startswith(ETCD_PREFIXES):  # the etcd API waits for a leader by itself
             return await serve(request, Query(""))
         # etcd's /health allows a parameter to be repeated, and parses the query by itself.
         target = "" if request.path == etcd.HEALTH_PATH else request.target.partition("?")[2]
@@ -363,7 +364,7 @@ class HttpServer:
                 "the proxy's name with --http-host"
             )
             raise invalid(text, 403)
-        if path.startswith(etcd.PREFIXES) and media_type(request) != JSON_TYPE:
+        if path.startswith(ETCD_PREFIXES) and media_type(request) != JSON_TYPE:
             require_same_origin(request, address)
 
     def _route(self, request: Request, path: str) -> Route:
@@ -375,7 +376,7 @@ class HttpServer:
             return self._capabilities
         if path == KEYS or path.startswith(f"{KEYS}/"):
             return self._keys.answer
-        if self._etcd is not None and path.startswith(etcd.PREFIXES):
+        if self._etcd is not None and path.startswith(ETCD_PREFIXES):
             return self._etcd
         return self._call if path.startswith("/kvraft.") else self._page
 
@@ -442,7 +443,7 @@ def _refusal(status: int, why: str, target: str) -> Response:
         )
     reason = Reason.TOO_LARGE if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE else Reason.INVALID
     error = HttpError(status, reason.value, why)
-    is_etcd = target.startswith(etcd.PREFIXES)
+    is_etcd = target.startswith(ETCD_PREFIXES)
     return _safe(etcd.error_response(error) if is_etcd else error.response())
 
 

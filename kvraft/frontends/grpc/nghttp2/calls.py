@@ -9,12 +9,13 @@ from functools import partial
 from typing import Any, Final, Self
 
 from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
-from kvraft.api.common.errors import CallError, StatusCode
+from kvraft.api.common.errors import CallError, Status, StatusCode
 from kvraft.api.execution.long_responses import EncodedResponse
+from kvraft.api.execution.methods import Method
 from kvraft.api.execution.strangers import Claim
 from kvraft.api.execution.unary import DataCall
 from kvraft.api.monitoring.capacity import Usage
-from kvraft.api.services import Method, Services
+from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
@@ -28,11 +29,7 @@ from kvraft.frontends.grpc.status import (
     NO_MESSAGE,
     NOT_GRPC,
     TOO_MANY_CALLS,
-    MessageLimits,
-    Status,
-    StatusError,
     compression_disabled,
-    status_for,
     unexpected,
 )
 from kvraft.frontends.metadata import (
@@ -40,6 +37,7 @@ from kvraft.frontends.metadata import (
     TOKEN_KEYS,
     Metadata,
     context_of,
+    status_for,
     token_credential,
 )
 
@@ -95,10 +93,13 @@ class Router:
         self._unreserved_streams = limits.unreserved(limits.all_calls())
         self._unreserved_calls = limits.unreserved(limits.calls)
         services.capacity.add(self._usage)
-        own, etcd = MessageLimits.of(limits, is_etcd=False), MessageLimits.of(limits, is_etcd=True)
-        self.own_rules = Rules(own, DEADLINE_EXCEEDED, 0.0, CANCEL)
-        self._etcd_rules = Rules(etcd, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
+        self.own_rules = Rules(services.sizes, DEADLINE_EXCEEDED, 0.0, CANCEL)
         self._methods = {path.encode(): each for path, each in all_methods(services).items()}
+        self._etcd_rules = {
+            method: Rules(method.sizes, ETCD_EXPIRED, ETCD_GRACE_S, INTERNAL_ERROR)
+            for method in self._methods.values()
+            if method.is_etcd
+        }
         common = (CLUSTER_KEY, FENCE_KEY, *TOKEN_KEYS)
         self._metadata_keys = {
             method: {key.encode() for key in (*common, *method.metadata_keys)}
@@ -132,7 +133,7 @@ class Router:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
             return
         if method.is_etcd:
-            stream.rules = self._etcd_rules
+            stream.rules = self._etcd_rules[method]
         if not (keys := self._metadata_keys[method]).isdisjoint(fields):
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
@@ -227,7 +228,7 @@ class _Call:
         )
 
     def _status_of(self, error: Exception) -> Status:
-        if isinstance(error, CallError | StatusError):
+        if isinstance(error, CallError):
             return status_for(self._router.services, self._method, error)
         logger.error("a gRPC call failed", exc_info=error)  # a handler's bug fails only this call
         return unexpected(error)

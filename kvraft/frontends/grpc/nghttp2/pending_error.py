@@ -7,8 +7,8 @@ status by INTERNAL. The caller then cannot know that its request was not applied
 import asyncio
 from typing import Final
 
+from kvraft.api.common.errors import Status
 from kvraft.frontends.grpc.nghttp2.stream import Stream
-from kvraft.frontends.grpc.status import Status
 
 SILENCE_S: Final = 0.01
 """A client that has sent messages, and then none for this long, is waiting for a response."""

@@ -9,15 +9,15 @@ from urllib.parse import quote
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import Credential
-from kvraft.api.common.errors import CallError
+from kvraft.api.common.errors import CallError, Status
+from kvraft.api.execution.methods import MessageLimits
 from kvraft.api.execution.strangers import Claim
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
     ENDS_INSIDE_MESSAGE,
+    NOT_GRPC,
     UNEXPECTED_COMPRESSION,
-    MessageLimits,
-    Status,
 )
 from kvraft.frontends.metadata import Metadata
 
@@ -285,7 +285,7 @@ class Stream:
         if self.has_headers:
             link.engine.send_trailers(self.id, trailers)
         else:
-            http = (b":status", b"%d" % (200 if status is None else status.http_status))
+            http = (b":status", b"415" if status is NOT_GRPC else b"200")
             headers = (http, _CONTENT_TYPE, _ACCEPTED_ENCODINGS, *trailers)
             link.engine.send_headers(self.id, headers, is_last=True)
         if not self.is_request_complete:

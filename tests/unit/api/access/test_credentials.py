@@ -338,9 +338,7 @@ async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefl
         node, outcomes = closed.node, []
         node.consensus.quorum_reachable = lambda: False
         node.environment.iterate()
-        gateway = EtcdGateway(
-            closed.services.access_controller, LIGHT, RequestLimits(), takes_fences=False
-        )
+        gateway = EtcdGateway(closed.services.access_controller, LIGHT, RequestLimits())
         gateway.submit(gateway.context("test", None, 30.0), Put(b"k", b"v"), outcomes.append)
         node.environment.advance(CATCH_UP_S + 1)
         node.environment.iterate()

@@ -9,11 +9,9 @@ import pytest
 from closed_node import PIPELINE, USERS, bearer, closed_node
 from method_samples import METHODS, sample
 
-from kvraft.api.common.needs import METHOD_NEEDS
 from kvraft.core.access_commands import Mode, SetAccess
 from kvraft.core.commands import Put
 from kvraft.core.history import Cause
-from kvraft.frontends.http.etcd import PATHS
 from kvraft.frontends.http.server import HttpServer, pages
 from kvraft.v1 import kv_pb2
 
@@ -60,13 +58,11 @@ SLOW = pytest.mark.slow
 async def test_every_method_pipeline_call_and_route_has_a_row():
     async with closed_node() as closed:
         assert {*METHODS, PIPELINE} == closed.methods.keys()
-        assert {*PATHS.values()} <= METHODS.keys()
         piped = kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
         assert sum(closed.serves("pipeline", path) for path in METHODS) == len(piped)
         routes = {target.partition("?")[0] for _, target in ROUTES}
         assert HttpServer(closed.services, ())._routes.keys() <= routes
         assert {"/", "/console/api.js"} <= pages().keys()
-    assert {f"/{'/'.join(name.rsplit('.', 1))}" for name in METHOD_NEEDS} <= {*METHODS, PIPELINE}
 
 
 def is_refusal(path, reply, user):

@@ -26,7 +26,6 @@ from kvraft.core.access_commands import (
 )
 from kvraft.core.commands import As, Outcome, Reason
 from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
-from kvraft.frontends.http.etcd import PATHS
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.outcomes import RequestFailure
 
@@ -58,8 +57,8 @@ class Store:
 
     async def call(self, path, token="", /, **fields):
         """Return the first response of a call, or its error."""
-        name = PATHS[f"/v3/{path}"]
-        method = self.services.etcd.methods[name]
+        methods = self.services.etcd.methods.items()
+        name, method = next(each for each in methods if f"/v3/{path}" in each[1].http_paths)
         if self._protocol == "json":
             headers = {"Authorization": token} if token else {}
             answer = await self.http.ask("POST", f"/v3/{path}", json.dumps(fields), **headers)
@@ -308,9 +307,11 @@ FIELDS = {
 @over_both
 async def test_every_method_refuses_strangers_and_users_without_the_right(store):
     *_, bob = await store.close()
-    paths = {name: path[4:] for path, name in reversed(PATHS.items()) if path.startswith("/v3/")}
+    paths = {
+        path[4:] for each in store.services.etcd.methods.values() for path in each.http_paths[:1]
+    }
 
-    for path in set(paths.values()) - PUBLIC - {"watch"}:
+    for path in paths - PUBLIC - {"watch"}:
         fields = FIELDS.get(path, FIELDS.get(path.partition("/")[0], {}))
         answers = [await store.call(path, token, **fields) for token in ("", "wrong", bob)]
         expected = [NO_TOKEN, BAD_TOKEN, DENIED]

@@ -1,15 +1,12 @@
-"""Every error has etcd's code and text, and no wording makes a client apply a write twice."""
+"""Every error has etcd's code and text, and no status makes a client apply a write twice."""
 
 import pytest
 
 from kvraft.api.common.errors import STATUS, CallError, StatusCode
-from kvraft.api.etcd.errors import wording_for
+from kvraft.api.etcd.errors import translate, translate_stream, translate_write
 from kvraft.core.commands import Outcome, Reason
 
-READ = wording_for("KV/Range", is_stream=False)
-WRITE = wording_for("KV/Put", is_stream=False)
-STREAM = wording_for("Watch/Watch", is_stream=True)
-LOCK = wording_for("Lock/Lock", is_stream=False)
+READ, WRITE, STREAM = translate, translate_write, translate_stream
 
 UNSERVED = "NO_QUORUM NOT_LEADER SHUTTING_DOWN"
 TOO_MANY = " ".join(f"TOO_MANY_{each}" for each in ("GUARDS", "INVARIANTS", "LEASES", "LOCKS"))
@@ -56,12 +53,11 @@ def rejected(reason: Reason) -> CallError:
     return CallError(reason, Outcome.NOT_APPLIED, "the cause")
 
 
-def test_every_reason_has_its_wording():
+def test_every_reason_has_its_status():
     expected = {reason: (STATUS[reason], "kvraft: the cause") for reason in reasons(IN_OWN_WORDS)}
     for names, code, text in IN_ETCDS_WORDS:
         expected |= dict.fromkeys(reasons(names), (code, f"etcdserver: {text}"))
-    for wording in (READ, LOCK):
-        assert {reason: wording(rejected(reason))[:2] for reason in Reason} == expected
+    assert {reason: READ(rejected(reason))[:2] for reason in Reason} == expected
 
     elsewhere = dict.fromkeys(reasons(UNSERVED), (14, "there is no connection available"))
     assert {reason: WRITE(rejected(reason))[:2] for reason in Reason} == expected | elsewhere
@@ -71,8 +67,8 @@ def test_every_reason_has_its_wording():
     assert {reason: STREAM(rejected(reason))[:2] for reason in Reason} == expected | resumed
 
 
-@pytest.mark.parametrize("wording", [READ, WRITE, STREAM], ids=["read", "write", "stream"])
-def test_an_unknown_outcome_is_always_a_timeout_that_clients_do_not_repeat(wording):
+@pytest.mark.parametrize("status_of", [READ, WRITE, STREAM], ids=["read", "write", "stream"])
+def test_an_unknown_outcome_is_always_a_timeout_that_clients_do_not_repeat(status_of):
     for reason in Reason:
-        unknown = wording(CallError(reason, Outcome.UNKNOWN, "the cause"))
+        unknown = status_of(CallError(reason, Outcome.UNKNOWN, "the cause"))
         assert unknown[:2] == (StatusCode.UNAVAILABLE, f"etcdserver: {MAYBE_APPLIED}")

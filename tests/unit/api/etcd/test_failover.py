@@ -106,7 +106,7 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
 async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answered():
     node = ScriptedNode()
     node.form()
-    gateway = EtcdGateway(AccessController(node), LIGHT, node.requests, takes_fences=True)
+    gateway = EtcdGateway(AccessController(node), LIGHT, node.requests)
     context, options = gateway.context("", None, None), ReadOptions(serializable=True)
     gateway.read(context, options, lambda _: None)
     node.script.append(Answer(LeaseResult(1, 1, 1), node.machine.revision + 1, 9))

@@ -62,8 +62,10 @@ async def until(condition):
 
 
 async def test_every_method_but_the_range_stream_has_a_path(http):
-    without = http.grpc.services.etcd.methods.keys() - gateway.PATHS.values()
-    assert without <= {"/etcdserverpb.KV/RangeStream"}
+    without = {
+        path for path, each in http.grpc.services.etcd.methods.items() if not each.http_paths
+    }
+    assert without == {"/etcdserverpb.KV/RangeStream"}
 
 
 async def test_a_put_and_a_range_with_any_content_type(http):
@@ -121,7 +123,7 @@ async def test_the_timeout_header_sets_the_deadline(http, monkeypatch):
         seen.append(context.timeout)
         return method.response()
 
-    monkeypatch.setattr(method, "handler", handler)
+    monkeypatch.setitem(vars(method), "handler", handler)
     assert (await post(http, "auth/status", Grpc_Timeout="1500m")).json == {}
     assert (await post(http, "auth/status", Grpc_Timeout="soon")).status == 400
     assert seen == [1.5]

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import weakref
+from dataclasses import replace
 
 import grpc
 import pytest
@@ -10,7 +11,6 @@ from grpc import StatusCode
 from grpc_wire import Wire, failing
 
 from kvraft.api.common.errors import STATUS, CallError
-from kvraft.api.execution.calls import Answering
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import Refused
@@ -207,16 +207,14 @@ async def test_a_refused_request_is_freed_without_the_collector(frontend, node, 
     """It may have 4 MiB, and a client can have very many refused."""
     refused: list[weakref.ref[Request]] = []
 
-    def refuse(_service: object, request: Request) -> None:
+    def refuse(request: Request) -> None:
         refused.append(weakref.ref(request))
         raise CallError(Reason.TOO_LARGE, NOT_APPLIED, "too large")
 
     services, path = Services(node, limits=limits), "/kvraft.v1.KVService/Put"
-    descriptor = kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name["Put"]
-    method = services.methods[path] = services.method(
-        descriptor, None, Answering(refuse, kv_pb2.PutResponse), services.gateway
-    )
-    method.decode = lambda _: Request()
+    row = replace(services.methods[path], function=refuse)
+    method = services.methods[path] = services.bind(row, services.gateway)
+    vars(method)["decode"] = lambda _: Request()
     server = frontend(services, "127.0.0.1:0")
     await server.start()
     gc.disable()

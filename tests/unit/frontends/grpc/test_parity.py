@@ -156,12 +156,12 @@ def make_failing(services: Services, error: Exception) -> None:
     async def handler(*_arguments: object) -> None:
         raise error
 
-    for method in services.methods.values():
+    for path, method in services.methods.items():
         if method.data is None:
-            method.handler = handler
+            services.methods[path] = replace(method, handler=handler)
         else:
-            method.data = replace(method.data, describe=describe)
-            method.handler = method.data.handle
+            row = replace(method, function=describe)
+            services.methods[path] = services.bind(row, services.gateway)
 
 
 @pytest_asyncio.fixture

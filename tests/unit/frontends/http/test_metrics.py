@@ -18,8 +18,9 @@ from lock_hub_harness import acquire
 from pipeline_stream import REQUESTS, Call, Pipe
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvraft.api.execution.traffic import KEPT, METHODS, UNREAD
+from kvraft.api.execution.traffic import KEPT, UNREAD
 from kvraft.api.native.cluster import HostStatus
+from kvraft.api.services import SERVICES
 from kvraft.core.commands import Outcome, Put, Reason, Release
 from kvraft.frontends.http import metrics
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
@@ -50,6 +51,14 @@ async def wire(http):
         yield Wire(http.node, http.grpc, channel)
 
 
+USUAL_METHODS = [
+    f"{service.name}/{method.name}"
+    for service in SERVICES.values()
+    if service.name not in ("AccessService", "BacklogService", "WatchService")
+    for method in service.methods
+    if method.name not in ("Pipeline", "Snapshot", "WatchMembers")
+]
+"""The methods whose metrics exist before their first call."""
 SCRIPTED = {"commands_total": 12}
 """What the scripted node says that it has done."""
 
@@ -93,7 +102,7 @@ async def test_all_metrics_exist_from_the_start(http):
             assert values == {SCRIPTED.get(metric.name, 0)}, name
     assert {key[1:] for key in samples if key[0] == "requests_total"} == {
         (method, reason)
-        for method in (*METHODS.values(), UNREAD)
+        for method in (*USUAL_METHODS, UNREAD)
         for reason in ("OK", "NO_QUORUM", "OVERLOAD", "UNKNOWN_RESULT")
     }
     assert samples["requests_total", "KVService/Put", "NO_QUORUM"] == 0
@@ -236,11 +245,10 @@ async def test_a_request_counts_under_its_method_in_both_protocols(http, wire):
     assert await growth(http, ask) == {("KVService/Put", "OK"): 4, ("KVService/Get", "OK"): 1}
 
 
-async def test_each_kind_of_a_pipeline_has_a_method():
+async def test_each_kind_of_a_pipeline_has_a_request():
     assert REQUESTS.keys() == {
         field.name for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
     }
-    assert {type(request) for request in REQUESTS.values()} <= METHODS.keys()
 
 
 def unknown(text: str) -> RequestFailure:
