@@ -1,7 +1,5 @@
 site_name: kvraft
 site_description: A Raft-replicated key-value store with compare-and-set, leases and fenced locks
-repo_url: https://github.com/kvraft/kvraft
-edit_uri: ""
 site_dir: build/site
 strict: true
 use_directory_urls: false  # the site also works when it is opened from the disk

@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no leader and cannot accept writes."
           description: "Start the nodes that are down. If all nodes are running, check the warnings in `kvraft status`."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
+          manual: 'docs/troubleshooting.md, section "Symptoms"'
 
       # Nodes that are down export no metrics, and service discovery may have dropped them. This rule therefore
       # considers every job that exported kvraft metrics within the last week.
@@ -22,7 +22,7 @@ groups:
           description: >-
             Start the nodes, or restore access to their HTTP ports. If the cluster was decommissioned, silence this
             alert for a week.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
+          manual: 'docs/troubleshooting.md, section "Symptoms"'
 
       - alert: KvraftQuorumLost
         expr: kvraft_quorum_reachable == 0 unless kvraft_rejoining == 1 unless kvraft_is_learner == 1
@@ -31,7 +31,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a quorum and is rejecting requests."
           description: "Check that the other nodes are running and that this node can reach them."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
+          manual: 'docs/troubleshooting.md, section "Warning codes"'
 
       - alert: KvraftDivergence
         expr: max by (job) (kvraft_state_hash_mismatch) == 1
@@ -41,7 +41,7 @@ groups:
           description: >-
             `kvraft hash` found different states at the same log index. Stop all writes, keep the data directories, and
             report the bug.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
+          manual: 'docs/troubleshooting.md, section "Symptoms"'
 
       # Uses only the metrics of voters that reach a quorum, because an isolated node reports all its peers as down.
       # This rule and the following rules ignore learners, which KvraftLearnerStays covers.
@@ -58,7 +58,7 @@ groups:
           description: >-
             With three or four voters, one more failure causes an outage. Start the node, or check its warnings in
             `kvraft status`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
+          manual: 'docs/troubleshooting.md, section "Symptoms"'
 
       - alert: KvraftUnseen
         expr: >-
@@ -72,7 +72,7 @@ groups:
           description: >-
             The node's disk and certificates are not monitored. Start the node, set its `http_listen`, or add it to the
             scrape targets.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#metrics
+          manual: 'docs/monitoring.md, section "Metrics"'
 
       - alert: KvraftWarning
         expr: kvraft_warnings > 0
@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has reported a warning for 15 minutes."
           description: "Run `kvraft status` to see the warning and the recommended action."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
+          manual: 'docs/troubleshooting.md, section "Warning codes"'
 
       - alert: KvraftPeerSlow
         expr: >-
@@ -92,7 +92,7 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} takes {{ $value | humanizeDuration }} to respond to the leader."
           description: "Check the follower's network and CPU load."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       # Uses the median over all nodes, because a single node with a bad link also counts leader changes.
       - alert: KvraftLeaderChanges
@@ -101,7 +101,7 @@ groups:
         annotations:
           summary: "The leader of {{ $labels.job }} changes frequently."
           description: "Each change delays writes. Check the logs for slow disks, CPU saturation or packet loss."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       - alert: KvraftLosesLeader
         expr: >-
@@ -111,7 +111,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} repeatedly loses contact with the leader, unlike the other nodes."
           description: "Check this node's network and CPU load."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       - alert: KvraftRejoining
         expr: kvraft_rejoining == 1 unless kvraft_is_learner == 1
@@ -120,7 +120,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has been rejoining for 15 minutes and does not vote yet."
           description: "Run `kvraft status` to see what the node is waiting for."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
+          manual: 'docs/troubleshooting.md, section "Warning codes"'
 
       # Uses the metrics of nodes that reach a quorum, because the learner itself may never have started.
       - alert: KvraftLearnerStays
@@ -131,7 +131,7 @@ groups:
           summary: "A learner in {{ $labels.job }} has not been promoted to voter for 15 minutes."
           description: >-
             `kvraft member list` shows the reason. If the node will never start, remove it with `kvraft member remove`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
+          manual: 'docs/monitoring.md, section "Learners and voters"'
 
       # The long delay allows for membership changes, which pass through an even number of voters.
       - alert: KvraftEvenVoters
@@ -142,7 +142,7 @@ groups:
           summary: "{{ $labels.job }} has an even number of voters."
           description: >-
             The extra voter adds no fault tolerance. Finish the membership change by adding or removing a member.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
+          manual: 'docs/monitoring.md, section "Learners and voters"'
 
       - alert: KvraftVersionsDiffer
         expr: count by (job) (count by (job, version) (kvraft_node_info)) > 1
@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: "The nodes of {{ $labels.job }} run different kvraft versions."
           description: "Finish the rolling upgrade on the remaining nodes."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#upgrade
+          manual: 'docs/operations.md, section "Upgrade"'
 
       - alert: KvraftRefusals
         # Logins are left out, because anybody can send more wrong passwords than a node can check.
@@ -165,7 +165,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
           description: >-
             The cluster is overloaded or has lost its quorum. The `reason` label of `kvraft_requests_total` shows which.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#overload
+          manual: 'docs/recovery.md, section "Overload"'
 
       - alert: KvraftRequestsSlow
         expr: >-
@@ -176,7 +176,7 @@ groups:
         annotations:
           summary: "The p99 latency of {{ $labels.method }} is {{ $value | humanizeDuration }}."
           description: "Check the node's log or /v1/slow for a latency breakdown of slow requests."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       - alert: KvraftCommitSlow
         expr: >-
@@ -186,7 +186,7 @@ groups:
         annotations:
           summary: "The p99 commit latency of {{ $labels.job }} is {{ $value | humanizeDuration }}."
           description: "Check the leader's log or /v1/slow for a latency breakdown of slow requests."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       - alert: KvraftApplyBehind
         expr: kvraft_commit_index - kvraft_applied_index > 10000
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a backlog of {{ $value }} committed log entries to apply."
           description: "Check the node's CPU load. A backlog is normal shortly after a restart."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
+          manual: 'docs/monitoring.md, section "Slow requests"'
 
       - alert: KvraftFsyncSlow
         expr: histogram_quantile(0.99, rate(kvraft_fsync_seconds_bucket[5m])) > 0.1
@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
+          manual: 'docs/nodes.md, section "Memory and disk"'
 
       - alert: KvraftFsyncVerySlow
         expr: histogram_quantile(0.99, rate(kvraft_fsync_seconds_bucket[5m])) > 0.5
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
+          manual: 'docs/nodes.md, section "Memory and disk"'
 
       - alert: KvraftDiskDamaged
         expr: increase(kvraft_damaged_files_total[1h]) > 0
@@ -222,7 +222,7 @@ groups:
           summary: "{{ $labels.instance }} has found a damaged data file."
           description: >-
             The node repairs the file automatically and logs its name. Check the disk, which may be failing.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#damaged-files
+          manual: 'docs/recovery.md, section "Damaged files"'
 
       - alert: KvraftLoopSaturated
         expr: kvraft_loop_busy_ratio > 0.8
@@ -231,7 +231,7 @@ groups:
         annotations:
           summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time."
           description: "Reduce the number of concurrent callers, or combine operations into transactions."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#overload
+          manual: 'docs/recovery.md, section "Overload"'
 
       - alert: KvraftSpaceLow
         expr: max by (job) (kvraft_state_bytes / kvraft_state_limit_bytes) > 0.85
@@ -241,7 +241,7 @@ groups:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its size limit."
           description: >-
             Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
+          manual: 'docs/recovery.md, section "Running out of space"'
 
       # Requires growth in both the last hour and the last 15 minutes, so that a finished bulk import does not fire it.
       - alert: KvraftSpaceRunsOut
@@ -254,7 +254,7 @@ groups:
           summary: "{{ $labels.job }} will reach its size limit within four hours at the current growth rate."
           description: >-
             Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
+          manual: 'docs/recovery.md, section "Running out of space"'
 
       - alert: KvraftMemoryLow
         expr: >-
@@ -265,7 +265,7 @@ groups:
           summary: "A node of {{ $labels.job }} needs {{ $value | humanizePercentage }} of its memory limit."
           description: >-
             Give the smallest node more memory, or delete keys. At 100%, the store rejects writes but accepts deletes.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
+          manual: 'docs/nodes.md, section "Memory and disk"'
 
       - alert: KvraftDiskLow
         expr: kvraft_disk_free_bytes < 1024 * 1024 * 1024
@@ -274,7 +274,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
           description: "Free disk space. A leader with less than 256 MiB free rejects writes but accepts deletes."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
+          manual: 'docs/recovery.md, section "Running out of space"'
 
       - alert: KvraftLeasesNearLimit
         expr: max by (job) (kvraft_leases / kvraft_leases_limit) > 0.85
@@ -285,7 +285,7 @@ groups:
           description: >-
             At the limit, new leases are rejected. Find clients that create too many leases, or raise the limit with
             `kvraft limits`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#limits
+          manual: 'docs/nodes.md, section "Limits"'
 
       - alert: KvraftSessionsNearLimit
         expr: max by (job) (kvraft_sessions / kvraft_sessions_limit) > 0.85
@@ -296,7 +296,7 @@ groups:
           description: >-
             At the limit, new sessions are rejected. Find clients that open too many sessions, or raise the limit with
             `kvraft limits`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#limits
+          manual: 'docs/nodes.md, section "Limits"'
 
       - alert: KvraftStoredOutcomesNearLimit
         expr: max by (job) (kvraft_stored_outcomes_bytes / kvraft_stored_outcomes_limit_bytes) > 0.85
@@ -307,7 +307,7 @@ groups:
           description: >-
             The table of results stored for retries is nearly full. Combine writes into transactions, or raise
             `outcome_bytes` with `kvraft limits`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
+          manual: 'docs/recovery.md, section "Running out of space"'
 
       - alert: KvraftNearLimit
         # The excluded resources have rules of their own. Strangers may fill their allowance without harm.
@@ -319,7 +319,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of the limit {{ $labels.resource }}."
           description: "At the limit, requests are rejected. `kvraft status` names the node and the remedy."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#resource-limits
+          manual: 'docs/monitoring.md, section "Resource limits"'
 
       - alert: KvraftLockStuck
         expr: max by (job) (kvraft_locks_too_long) > 0
@@ -328,7 +328,7 @@ groups:
         annotations:
           summary: "{{ $value }} lock holders in {{ $labels.job }} have exceeded their `max_hold` time."
           description: "The console's Locks view lists them first. Revoke a holder's lease to free its locks."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#locks-and-contention
+          manual: 'docs/monitoring.md, section "Locks and contention"'
 
       - alert: KvraftUnfinishedRuns
         expr: max by (job) (sum without (state) (kvraft_unfinished_runs)) > 0
@@ -339,7 +339,7 @@ groups:
           description: >-
             Calls with their keys fail until each run is resolved. Use the console's Runs view, or `kvraft runs list`
             and then `kvraft runs settle` or `kvraft runs repeat`.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/idempotency.md
+          manual: 'docs/idempotency.md, section "Idempotent functions"'
 
       - alert: KvraftDeadLetters
         expr: max by (job) (kvraft_dead_letters) > 0
@@ -350,7 +350,7 @@ groups:
           description: >-
             Use the console's Runs view, or `kvraft dead-letters list`, to see their errors. Fix the cause, and then
             retry or discard each item.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recipes/retry_queue.md
+          manual: 'docs/recipes/retry_queue.md, section "Queue with retries and dead letters"'
 
       - alert: KvraftStranger
         expr: increase(kvraft_malformed_frames_total[15m]) > 0
@@ -360,7 +360,7 @@ groups:
           description: >-
             A program that is not a node is connecting to the port. Check the node's log, and restrict the port with a
             firewall or TLS.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md
+          manual: 'docs/tls.md, section "Access and TLS"'
 
       - alert: KvraftAuditLinesDropped
         expr: increase(kvraft_audit_lines_dropped_total[15m]) > 0
@@ -369,7 +369,7 @@ groups:
           summary: "{{ $labels.instance }} has dropped lines of its audit log."
           description: >-
             The node keeps serving, but its audit log is incomplete. `kvraft status` shows the reason.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md
+          manual: 'docs/troubleshooting.md, section "Troubleshooting"'
 
       - alert: KvraftCertificateEnds
         expr: kvraft_certificate_expires_timestamp_seconds - time() < 14 * 86400
@@ -379,7 +379,7 @@ groups:
             {{ $labels.instance }}: the {{ $labels.use }} certificate
             {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}.
           description: "Replace the certificate files. The node reloads them without a restart."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing-certificates
+          manual: 'docs/tls.md, section "Renewing certificates"'
 
       - alert: KvraftCertificateEndsSoon
         expr: kvraft_certificate_expires_timestamp_seconds - time() < 3 * 86400
@@ -387,7 +387,7 @@ groups:
         annotations:
           summary: *certificate
           description: "Replace the certificate files. The node reloads them without a restart."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing-certificates
+          manual: 'docs/tls.md, section "Renewing certificates"'
 
       - alert: KvraftAccessSwitchedOff
         # The rule needs a quorum, because a node with a new disk reports the mode off until it has caught up.
@@ -401,7 +401,7 @@ groups:
           description: >-
             An administrator has switched it off, or an older backup was restored. Run `kvraft access on`, and set
             `require_access_control` on every node. Otherwise the alert ends after a day.
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+          manual: 'docs/monitoring.md, section "Access control"'
 
       - alert: KvraftManyRefusals
         expr: sum by (job) (rate(kvraft_access_refusals_total{mode="on"}[5m])) > 1
@@ -410,7 +410,7 @@ groups:
         annotations:
           summary: "Access control of {{ $labels.job }} refuses {{ $value | humanize }} requests per second."
           description: "Run `kvraft access refused` to see the users and addresses, and the rights that they lack."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+          manual: 'docs/monitoring.md, section "Access control"'
 
       - alert: KvraftTokenExpires
         expr: max by (job) (kvraft_warnings_by_code{code="TOKENS_EXPIRING"}) > 0
@@ -418,7 +418,7 @@ groups:
         annotations:
           summary: "Tokens of {{ $labels.job }} expire soon."
           description: "Run `kvraft access status` to list the tokens, and replace or revoke them."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+          manual: 'docs/monitoring.md, section "Access control"'
 
       - alert: KvraftAdminCredentialExpires
         expr: max by (job) (kvraft_warnings_by_code{code=~"ADMIN_EXPIRING|ADMIN_EXPIRED"}) > 0
@@ -426,7 +426,7 @@ groups:
         annotations:
           summary: "The last administrator credential of {{ $labels.job }} expires soon, or has expired."
           description: "Give an administrator a credential that does not expire, with `kvraft token create`."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#access-control
+          manual: 'docs/monitoring.md, section "Access control"'
 
   - name: kvraft-backups
     interval: 5m  # the rule scans 14 days of samples, because a restart resets a node's last backup time
@@ -439,4 +439,4 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
           description: "Check the backup job, and take a backup now with `kvraft snapshot save`."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#back-up
+          manual: 'docs/operations.md, section "Back up"'

@@ -1,6 +1,6 @@
 """MkDocs hooks that build the site from pages that are written to be read in the repository.
 
-The hooks add the pages in the repository's root, and translate links that leave docs/.
+The hooks add the pages in the repository's root, and the files for operators that pages link to.
 """
 
 import os
@@ -14,29 +14,34 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 ROOT_PAGES = sorted(ROOT.glob("*.md"))
-CODE_OR_LINK = re.compile(r"^```.*?^```|\]\(([^)#:\s]+)(?=[)#])", re.MULTILINE | re.DOTALL)
+DOWNLOADS = sorted(ROOT.glob("monitoring/*")) + sorted(ROOT.glob("deploy/*.*"))
+CODE_OR_LINK = re.compile(
+    r"^```.*?^```|\[([^][]*)\]\(([^)#:\s]+)(#[^)]*)?\)", re.MULTILINE | re.DOTALL
+)
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the pages in the repository's root to the top level of the site."""
-    for path in ROOT_PAGES:
-        files.append(File.generated(config, path.name, abs_src_path=str(path)))
+    """Add the files outside docs/ to the site, at the paths that they have in the repository."""
+    for path in ROOT_PAGES + DOWNLOADS:
+        name = path.relative_to(ROOT).as_posix()
+        files.append(File.generated(config, name, abs_src_path=str(path)))
     return files
 
 
-def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: object) -> str:
-    """Point each relative link to its page in the site, or to its file in the repository."""
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Point each relative link to its file in the site. A link to source code becomes text."""
     source = Path(page.file.abs_src_path).parent
     folder = (DOCS / page.file.src_uri).parent
 
     def translate(match: re.Match[str]) -> str:
-        if match[1] is None:
+        text, link, anchor = match.groups("")
+        if not link:
             return match[0]
-        target = (source / match[1]).resolve()
-        if target in ROOT_PAGES:
-            target = DOCS / target.name
-        if target.is_relative_to(DOCS):
-            return f"]({os.path.relpath(target, folder)}"
-        return f"]({config.repo_url}/blob/main/{target.relative_to(ROOT)}"
+        target = (source / link).resolve()
+        if target in ROOT_PAGES + DOWNLOADS:
+            target = DOCS / target.relative_to(ROOT)
+        if not target.is_relative_to(DOCS):
+            return text
+        return f"[{text}]({os.path.relpath(target, folder)}{anchor})"
 
     return CODE_OR_LINK.sub(translate, markdown)

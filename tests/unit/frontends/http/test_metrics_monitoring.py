@@ -81,13 +81,12 @@ def test_alerts_use_the_metrics_that_name_them() -> None:
     assert set().union(*(named(rule["expr"]) for rule in RULES)) == relevant
 
 
-def test_every_alert_says_what_to_do_and_links_to_a_section_of_the_manual() -> None:
+def test_every_alert_says_what_to_do_and_names_a_section_of_the_manual() -> None:
     for rule in RULES:
         told = rule["annotations"]
-        assert told.keys() == {"summary", "description", "runbook_url"}, rule["alert"]
-        page, _, anchor = told["runbook_url"].partition("/blob/main/")[2].partition("#")
-        headings = re.findall(r"^#+ (.+)$", (ROOT / page).read_text(), re.MULTILINE)
-        assert anchor in {"", *(each.lower().replace(" ", "-") for each in headings)}, anchor
+        assert told.keys() == {"summary", "description", "manual"}, rule["alert"]
+        page, section = re.fullmatch(r'(\S+), section "(.+)"', told["manual"]).groups()
+        assert section in re.findall(r"^#+ (.+)$", (ROOT / page).read_text(), re.MULTILINE)
 
 
 def test_the_port_is_opened_as_the_manual_says(tmp_path: Path) -> None:
