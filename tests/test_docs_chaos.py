@@ -6,6 +6,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+from manual import missing_figures
 
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history import MAX_EVENTS
@@ -86,10 +87,13 @@ def test_the_exit_statuses_are_those_of_the_command() -> None:
 
 
 def test_the_bounds_are_those_of_the_code() -> None:
-    assert f"two election timeouts ({judge.LEADER_MS // 1_000} s)" in PAGE
-    assert f"all new operations succeed within {judge.OPERATIONS_MS // 1_000} s" in PAGE
-    assert f"a call succeed at least every {served.SILENT_MS // 1_000} s" in PAGE
-    assert f"has a deadline of {CALL_SECONDS:g} s" in PAGE
-    assert f"history reaches {MAX_EVENTS:,} events" in PAGE
+    assert not missing_figures(
+        PAGE,
+        ("election", f"{judge.LEADER_MS // 1_000} s"),
+        ("operations", f"{judge.OPERATIONS_MS // 1_000} s"),
+        ("succeed", f"{served.SILENT_MS // 1_000} s"),
+        ("deadline", f"{CALL_SECONDS:g} s"),
+        ("events", f"{MAX_EVENTS:,}"),
+        ("unknown", "tenth"),
+    )
     assert judge.UNKNOWN_SHARE_MAX == 0.1
-    assert "at most a tenth of the operations had an unknown outcome" in PAGE

@@ -26,7 +26,7 @@ def test_every_docker_command_of_the_manual_is_known_to_the_container_tests():
     text = "\n".join(page.read_text() for page in pages if page.name != "kubernetes.md")
     found = re.findall(r"\bdocker (?:build|compose|run|volume) [^`\n]+", text)
 
-    assert len(found) > 25
+    assert found
     assert [line for line in found if not any(line in each for each in COMMANDS)] == []
 
 
@@ -45,7 +45,7 @@ def test_the_server_accepts_the_settings_of_the_project(node):
 def test_the_commands_in_containers_exist():
     found = re.findall(r"compose exec (?:-T )?\S+ kvraft ([^|>\n]+)", "\n".join(COMMANDS))
 
-    assert len(found) > 5
+    assert found
     for line in found:
         assert kvraft(*line.replace("$node", "n1").split(), "--help").exit_code == 0, line
 

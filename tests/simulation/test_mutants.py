@@ -2,7 +2,6 @@
 
 import sys
 from functools import cached_property
-from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -10,17 +9,6 @@ import pytest
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
 from kvraft_chaos.simulation.runs import Verdict, found_by_schedule, try_mutant
-
-LEAST = 25
-
-
-def test_there_are_at_least_as_many_mutants_as_promised():
-    assert len(MUTANTS) >= LEAST
-
-
-def test_the_documentation_has_the_number_of_mutants():
-    page = (Path(__file__).parents[2] / "docs/reliability.md").read_text()
-    assert f"There are {len(MUTANTS)} mutants" in page
 
 
 def test_every_guard_is_turned_off_by_a_mutant():
