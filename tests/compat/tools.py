@@ -3,14 +3,17 @@
 Programs are installed in $KVRAFT_TEST_TOOLS, or else in .tools/compat/, and later runs reuse them.
 """
 
+import fcntl
 import os
 import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
+from required_programs import require
 
 HERE = Path(__file__).resolve().parent
 TOOLS = Path(os.environ.get("KVRAFT_TEST_TOOLS") or HERE.parents[1] / ".tools/compat").resolve()
@@ -19,18 +22,13 @@ ETCD_RELEASE = "3.7"
 ETCD_PROGRAMS = {
     "etcd": ("go.etcd.io/etcd/server/v3", "--version"),
     "etcdctl": ("go.etcd.io/etcd/etcdctl/v3", "version"),
+    "etcdutl": ("go.etcd.io/etcd/etcdutl/v3", "version"),
 }
 """The Go package of each program, and the argument that prints its version."""
 KUBERNETES = "kubernetes-server=1.34"
 PYTHON_PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg2-binary", "etcd3gw==2.8.0", "aetcd==1.0.0")
 NODE_PACKAGE = "etcd3@1.1.2"
 FOREIGN_VARIABLES = re.compile(r"(ETCD|KVRAFT_|KUBE|PATRONI|PG).*|.*_proxy", re.IGNORECASE)
-
-
-def require(*programs: str) -> None:
-    """Skip the test if a program is not on the PATH. In CI, fail it."""
-    if missing := [each for each in programs if shutil.which(each) is None]:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"not installed: {missing}")
 
 
 def environment(**added: object) -> dict[str, str]:
@@ -53,8 +51,28 @@ def build_go(package: str, program: Path) -> Path:
     return program
 
 
+@contextmanager
+def _alone(tool: str) -> Iterator[None]:
+    """Keep other test processes from checking or installing a tool during the block."""
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with (TOOLS / f"{tool}.lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def _installed(tool: str, install: Callable[[Path], object]) -> Path:
+    """Return a tool's directory, after calling `install` unless an earlier call has finished."""
+    folder = TOOLS / tool
+    with _alone(tool):
+        if not (folder / ".installed").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            install(folder)
+            (folder / ".installed").touch()
+    return folder
+
+
 def etcd_program(name: str) -> Path:
-    """Return etcd or etcdctl: from $ETCD or $ETCDCTL, from the PATH, or built from source.
+    """Return etcd or one of its tools: from a variable such as $ETCD, the PATH, or the source.
 
     A program on the PATH must be of the expected release. Debian and conda-forge have only 3.4.
     """
@@ -63,19 +81,21 @@ def etcd_program(name: str) -> Path:
         assert found, f"${name.upper()} is {chosen}, which is not an executable file"
         return Path(found).absolute()
     package, argument = ETCD_PROGRAMS[name]
-    for found in filter(None, map(shutil.which, (name, TOOLS / name))):
-        if f"version: {ETCD_RELEASE}." in run(found, argument).lower():
-            return Path(found)
-    return build_go(package, TOOLS / name)
+    with _alone(name):
+        for found in filter(None, map(shutil.which, (name, TOOLS / name))):
+            if f"version: {ETCD_RELEASE}." in run(found, argument).lower():
+                return Path(found)
+        return build_go(package, TOOLS / f"{name}.new").replace(TOOLS / name)
 
 
 def kubernetes() -> Path:
     """Return the directory with kube-apiserver and kube-controller-manager, from conda-forge."""
-    prefix = TOOLS / "kubernetes"
-    if not (prefix / "bin/kube-apiserver").exists():
+
+    def install(prefix: Path) -> None:
         require("micromamba")
         run("micromamba", "create", "-q", "-y", "-p", prefix, "-c", "conda-forge", KUBERNETES)
-    return prefix / "bin"
+
+    return _installed("kubernetes", install) / "bin"
 
 
 def python() -> Path:
@@ -84,30 +104,28 @@ def python() -> Path:
     The environment is separate because aetcd registers the same protobuf names as kvraft. It uses
     the system's interpreter, which every user may run: Patroni does not run as root.
     """
-    programs = TOOLS / "python/bin"
-    if not (programs / "patroni").exists():
-        run(
-            shutil.which("python3", path=os.defpath) or sys.executable,
-            "-m",
-            "venv",
-            programs.parent,
-        )
-        run(programs / "pip", "install", "-q", *PYTHON_PACKAGES)
-    return programs
+
+    def install(folder: Path) -> None:
+        run(shutil.which("python3", path=os.defpath) or sys.executable, "-m", "venv", folder)
+        run(folder / "bin/pip", "install", "-q", *PYTHON_PACKAGES)
+
+    return _installed("python", install) / "bin"
 
 
 def node_modules() -> Path:
     require("node", "npm")
-    modules = TOOLS / "node/node_modules"
-    if not (modules / "etcd3").exists():
-        run("npm", "install", "--ignore-scripts", "--prefix", modules.parent, NODE_PACKAGE)
-    return modules
+
+    def install(folder: Path) -> None:
+        run("npm", "install", "--ignore-scripts", "--prefix", folder, NODE_PACKAGE)
+
+    return _installed("node", install) / "node_modules"
 
 
 def java_libraries() -> Path:
     require("java", "javac", "mvn")
-    jars = TOOLS / "java"
-    if not any(jars.glob("jetcd-core-*.jar")):
+
+    def install(jars: Path) -> None:
         goal = "dependency:copy-dependencies"
         run("mvn", "-B", "-q", "-f", "libraries/pom.xml", goal, f"-DoutputDirectory={jars}")
-    return jars
+
+    return _installed("java", install)
