@@ -96,7 +96,10 @@ def test_a_log_and_a_state_with_users_stay_the_same():
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
     machine = loaded(stored)
-    assert (machine.access.mode, machine.access.by_token(b"1").user) == (Mode.ON, "bob")
+    assert (machine.access.mode, machine.access.by_proof(token_digest(b"1")).user) == (
+        Mode.ON,
+        "bob",
+    )
     assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)
 
 

@@ -17,7 +17,6 @@ from kvraft.core.access_commands import (
     Grant,
     Mode,
     Verb,
-    token_digest,
 )
 from kvraft.core.commands import As, BareCommand, Command
 from kvraft.core.layouts import value
@@ -215,13 +214,6 @@ class Access:
 
     # -- authentication
     # A caller can be cached for the life of a connection, because `rights` judges it again.
-
-    def by_token(self, token: bytes) -> Caller | None:
-        """Return the caller that a bearer token identifies, or None if the token is unknown.
-
-        The token may have expired, and its user may be disabled: see `rights`.
-        """
-        return self._by_proof.get(token_digest(token))
 
     def by_certificate(self, names: Iterable[str | CommonName]) -> Caller | None:
         """Return the caller for the first of a verified certificate's names that a user has."""

@@ -38,6 +38,7 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.mutants import MUTANTS
+from kvraft_chaos.simulation.past_reads import page_at
 
 OPEN, READ_ONLY, WRITE_ONLY, HIDDEN = (Verb.READ, Verb.WRITE), (Verb.READ,), (Verb.WRITE,), ()
 KINDS = [OPEN, OPEN, OPEN, READ_ONLY, WRITE_ONLY, WRITE_ONLY, HIDDEN]
@@ -174,7 +175,11 @@ def contents(machine, start, end, revision):
         if start <= event.key and (end is None or event.key < end)
     ]
     sizes = {"limit": 100, "max_bytes": FAR}
-    return machine.page_at(start, end, revision, **sizes), events, machine.page(start, end, **sizes)
+    return (
+        page_at(machine, start, end, revision, **sizes),
+        events,
+        machine.page(start, end, **sizes),
+    )
 
 
 def run_seed(seed, steps=300):

@@ -32,6 +32,7 @@ from kvraft.core.conditions import Clause, Operator, Target
 from kvraft.core.layouts import INT64_MAX
 from kvraft.core.results import DeleteResult
 from kvraft_chaos.simulation.mutants import MUTANTS
+from kvraft_chaos.simulation.past_reads import get_at
 
 LIMITS = {
     "attach_ms": 1_000,
@@ -295,7 +296,7 @@ def test_a_result_that_differs_from_the_model_is_reported(log, command, tamper, 
 def test_wrong_reads_of_older_revisions_are_reported(log):
     log.at(0.01, Put(b"k", b"1"), Put(b"k", b"2"), Delete(b"k"))
     first = log.machine.revision - 2
-    seen = [log.machine.get_at(b"k", revision) for revision in range(first - 1, first + 3)]
+    seen = [get_at(log.machine, b"k", revision) for revision in range(first - 1, first + 3)]
     assert [each and each.value for each in seen] == [None, b"1", b"2", None]
     for revision, entry in enumerate(seen, first - 1):
         log.model.check_read(b"k", revision, entry)

@@ -11,6 +11,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.store import Model, without_messages
+from kvraft_chaos.simulation.past_reads import get_at, page_at
 
 FAR = 1 << 40
 
@@ -127,12 +128,12 @@ class Pair:
         revision = model.revision - chosen % kept
         past = model.entries_at(revision)
         entries = [past[key] for key in sorted(past)]
-        page = machine.page_at(b"", None, revision, limit=100, max_bytes=FAR)
+        page = page_at(machine, b"", None, revision, limit=100, max_bytes=FAR)
         assert list(page.entries) == entries, revision
-        part = machine.page_at(b"b", b"c", revision, limit=2, max_bytes=FAR, keys_only=True)
+        part = page_at(machine, b"b", b"c", revision, limit=2, max_bytes=FAR, keys_only=True)
         inside = [entry._replace(value=b"") for entry in entries if b"b" <= entry.key < b"c"]
         assert (list(part.entries), part.more) == (inside[:2], len(inside) > 2)
-        assert machine.get_at(b"ba", revision) == past.get(b"ba")
+        assert get_at(machine, b"ba", revision) == past.get(b"ba")
         assert machine.history_after(revision, 1_000) == model.after(revision)
         assert machine.history_after(revision, 2) == model.after(revision)[:2]
 

@@ -41,6 +41,7 @@ from kvraft_chaos.simulation.client_process import (
 )
 from kvraft_chaos.simulation.lease_watch import Holder, LeaseWatch, granted_by
 from kvraft_chaos.simulation.model_watch import ModelWatch
+from kvraft_chaos.simulation.past_reads import get_at, page_at
 from kvraft_chaos.simulation.scheduler import Promise
 from kvraft_chaos.simulation.sending import Sending, Sent
 from kvraft_client.policy.progress import LeaseClock, LeaseState
@@ -441,13 +442,13 @@ class Reads:
 
 def read_at(machine: StateMachine, key: bytes, revision: int) -> KeyValue | Reason | None:
     """Read a key at a revision, or return the reason why the service would reject the read."""
-    return _refusal(machine, revision) or machine.get_at(key, revision)
+    return _refusal(machine, revision) or get_at(machine, key, revision)
 
 
 def list_at(machine: StateMachine, revision: int) -> Page | Reason:
     """List the test keys at a revision, or return the reason why the service would refuse."""
-    return _refusal(machine, revision) or machine.page_at(
-        KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
+    return _refusal(machine, revision) or page_at(
+        machine, KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
     )
 
 

@@ -127,13 +127,18 @@ def test_listings_show_what_a_user_may_use():
 def test_a_token_is_valid_until_it_expires_or_is_revoked():
     machine = with_users()
     token_id = by(machine, ADA, AddToken("bob", DIGEST, "ci", 5_000)).token_id
-    access, caller = machine.access, machine.access.by_token(b"token")
-    assert (caller, access.by_token(b"other")) == (("bob", token_id), None)
+    access, caller = machine.access, machine.access.by_proof(token_digest(b"token"))
+    assert (caller, access.by_proof(token_digest(b"other"))) == (("bob", token_id), None)
     assert access.denial(caller, None, 4_999) is None
     assert access.denial(caller, None, 5_000).refused.reason is Reason.UNAUTHENTICATED
     assert by(machine, caller, Put(b"b/1", b""), at=9_000).entry, "cluster time decides nothing"
     by(machine, ADA, RevokeToken(token_id))
-    assert access.by_token(b"token") is access.rights(caller) is access.rights(ANONYMOUS) is None
+    assert (
+        access.by_proof(token_digest(b"token"))
+        is access.rights(caller)
+        is access.rights(ANONYMOUS)
+        is None
+    )
     assert access.by_certificate(["other", "bob.example", "ada.example"]) == BOB
 
 
@@ -141,14 +146,14 @@ def test_a_new_password_ends_the_old_one():
     machine = with_users()
     access, first = machine.access, Password(b"pepper", DIGEST)
     by(machine, ADA, ChangeUser("bob", password=first))
-    old = access.by_token(b"token")
+    old = access.by_proof(token_digest(b"token"))
     assert access.users["bob"].password.salt == b"pepper"
     assert "pepper" not in repr((first, access.users))
     by(machine, ADA, ChangeUser("bob", password=Password(b"2", token_digest(b"second"))))
-    assert (access.rights(old), access.by_token(b"token")) == (None, None)
-    assert access.rights(access.by_token(b"second")).user == "bob"
+    assert (access.rights(old), access.by_proof(token_digest(b"token"))) == (None, None)
+    assert access.rights(access.by_proof(token_digest(b"second"))).user == "bob"
     by(machine, ADA, ChangeUser("bob", remove_password=True))
-    assert (access.users["bob"].password, access.by_token(b"second")) == (None, None)
+    assert (access.users["bob"].password, access.by_proof(token_digest(b"second"))) == (None, None)
 
 
 # -- Commands

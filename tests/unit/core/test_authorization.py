@@ -656,7 +656,7 @@ def test_a_revoked_waiter_is_never_granted():
 def test_a_waiter_that_asks_again_with_a_new_credential_keeps_its_turn(user):
     machine = with_users()
     by(machine, ADA, *(AddToken(user, token_digest(it)) for it in (b"old", b"new")))
-    old, new = map(machine.access.by_token, (b"old", b"new"))
+    old, new = (machine.access.by_proof(token_digest(each)) for each in (b"old", b"new"))
     apply(machine, lock(BOB), lock(old), As(ADA, RevokeToken(old.credential)), lock(new))
     by(machine, BOB, Release(b"bob"))
     assert machine.acquisition(user.encode()).standing is LockRequestState.GRANTED

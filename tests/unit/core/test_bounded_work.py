@@ -38,6 +38,7 @@ from kvraft.core.limits import (
 )
 from kvraft.core.results import DeleteResult, Refused, TxnResult
 from kvraft.core.writes import Changed, apply_actions
+from kvraft_chaos.simulation.past_reads import page_at
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations
@@ -349,7 +350,7 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
     apply(machine, DeleteRange(b"k000500", None))
     at = machine.revision - 1
     apply(machine, *(Put(b"j%06d" % number, b"v") for number in range(1_000)))
-    whole = machine.page_at(b"", None, at, limit=999, max_bytes=1 << 20)
+    whole = page_at(machine, b"", None, at, limit=999, max_bytes=1 << 20)
     assert [entry.key for entry in whole.entries] == [b"k%06d" % number for number in range(999)]
     assert whole.more
     part = PageRead(b"", None, at, limit=999, max_bytes=1 << 20)
@@ -389,7 +390,7 @@ def test_a_page_of_an_older_revision_is_unaffected_by_new_writes(monkeypatch):
     machine = bootstrapped()
     fill(machine, 20)
     at = machine.revision
-    whole = machine.page_at(b"", None, at, limit=15, max_bytes=1 << 20)
+    whole = page_at(machine, b"", None, at, limit=15, max_bytes=1 << 20)
     part = PageRead(b"", None, at, limit=15, max_bytes=1 << 20)
     for number in range(15):
         apply(machine, Delete(b"k%06d" % (19 - number)), Put(b"k%06d/" % number, b""))

@@ -33,6 +33,7 @@ from kvraft.core.layouts import I64, INT64_MAX, CodecError
 from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
 from kvraft.core.snapshot import restored
+from kvraft_chaos.simulation.past_reads import get_at
 
 EQ, NE, LT, GT = Operator.EQ, Operator.NE, Operator.LT, Operator.GT
 VERSION, VALUE, MOD = Target.VERSION, Target.VALUE, Target.MOD_REVISION
@@ -257,7 +258,7 @@ def test_only_the_etcd_api_obeys_the_floor(machine):
     for revision, reason in (-1, Reason.COMPACTED), (3, Reason.COMPACTED), (6, Reason.FUTURE):
         txn = then(EtcdPut(b"x", b""), EtcdRange(b"a", revision=revision))
         assert reason_of(machine, txn) is reason
-    assert (machine.compacted_revision, machine.get_at(b"b", 3).value) == (1, b"")
+    assert (machine.compacted_revision, get_at(machine, b"b", 3).value) == (1, b"")
 
 
 def test_a_trimmed_revision_cannot_be_read_but_can_be_compacted():

@@ -22,6 +22,7 @@ from kvraft.core.commands import (
 from kvraft.core.conditions import Clause, Operator, Target
 from kvraft.core.history import Cause, Event
 from kvraft.core.results import Refused
+from kvraft_chaos.simulation.past_reads import get_at, page_at
 
 WHOLE = {"limit": 9, "max_bytes": 999}
 
@@ -104,7 +105,9 @@ def test_the_history_says_that_a_lease_ended():
 def test_older_revisions_can_be_read():
     machine = bootstrapped()
     apply(machine, Put(b"a", b"1"), Put(b"b", b"1"), Put(b"a", b"2"), Delete(b"b"), Put(b"c", b""))
-    assert [machine.get_at(b"a", at) and machine.get_at(b"a", at).value for at in range(1, 7)] == [
+    assert [
+        get_at(machine, b"a", at) and get_at(machine, b"a", at).value for at in range(1, 7)
+    ] == [
         None,
         b"1",
         b"1",
@@ -112,13 +115,13 @@ def test_older_revisions_can_be_read():
         b"2",
         b"2",
     ]
-    pages = [machine.page_at(b"", None, at, **WHOLE) for at in (1, 3, 6)]
+    pages = [page_at(machine, b"", None, at, **WHOLE) for at in (1, 3, 6)]
     assert [[entry.key for entry in page.entries] for page in pages] == [
         [],
         [b"a", b"b"],
         [b"a", b"c"],
     ]
-    only = machine.page_at(b"b", None, 3, limit=1, max_bytes=9, keys_only=True)
+    only = page_at(machine, b"b", None, 3, limit=1, max_bytes=9, keys_only=True)
     assert [entry.value for entry in only.entries] == [b""]
 
 
@@ -129,7 +132,7 @@ def test_old_history_is_dropped_inside_apply():
     assert machine.compacted_revision == 1
     apply(machine, at=1_150)
     assert machine.compacted_revision == 3, "of 2 at 0 ms and 3 at 100 ms, 4 at 200 ms is younger"
-    assert machine.get_at(b"k", 3).value == b"1"
+    assert get_at(machine, b"k", 3).value == b"1"
     apply(machine, at=9_000)
     assert machine.compacted_revision == 4
     assert [one.revision for one in machine.history_after(4, 9)] == [5, 6]
@@ -141,4 +144,4 @@ def test_a_restore_begins_a_new_history():
     again = machine.successor(index=0, leap=1_000)
     assert (again.revision, again.compacted_revision, again.session_count) == (1_002, 1_002, 0)
     assert again.history_after(1_002, 9) == []
-    assert again.get_at(b"k", 1_002) == again.get(b"k")
+    assert get_at(again, b"k", 1_002) == again.get(b"k")

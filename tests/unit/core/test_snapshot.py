@@ -56,6 +56,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import DeleteResult, KeyValue, Refused, Replayed, Resolved
 from kvraft.core.snapshot import restored, revision_of
 from kvraft.core.state import State
+from kvraft_chaos.simulation.past_reads import get_at
 
 FIRST = SetInvariant(b"a", False, minimum=-5, maximum=5)
 SECOND = SetInvariant(b"a", True, immutable=True)
@@ -243,9 +244,9 @@ def test_the_hand_made_state_of_these_tests_loads():
     )
     assert machine.invariants() == (FIRST, SECOND)
     assert [event.cause for event in machine.history_after(4, 9)[0].events] == [1, 2]
-    assert machine.get_at(b"d", 4) == KeyValue(b"d", b"v", 4, 4, 1, 0)
-    assert machine.get_at(b"d", 5) is machine.get_at(b"d", 3) is None
-    assert machine.get_at(b"c", 3) == KeyValue(b"c", b"v", 2, 2, 1, 0)
+    assert get_at(machine, b"d", 4) == KeyValue(b"d", b"v", 4, 4, 1, 0)
+    assert get_at(machine, b"d", 5) is get_at(machine, b"d", 3) is None
+    assert get_at(machine, b"c", 3) == KeyValue(b"c", b"v", 2, 2, 1, 0)
     assert machine.describe_lease(3).keys == (b"a",)
     assert machine.describe_lease(4).keys == (b"b",)
     assert machine.get(b"c") == KeyValue(b"c", b"", 2, 5, 3, 0)
@@ -312,9 +313,9 @@ def test_a_restore_begins_a_new_history():
     first = restored(full())
     assert first.compacted_revision == first.revision
     assert first.history_after(first.compacted_revision, 9) == []
-    assert first.get_at(b"c", first.revision) == first.get(b"c")
+    assert get_at(first, b"c", first.revision) == first.get(b"c")
     apply(first, Put(b"c", b"new"))
-    assert first.get_at(b"c", first.compacted_revision).value == b"4"
+    assert get_at(first, b"c", first.compacted_revision).value == b"4"
     assert digest(loaded(encoding(first))) == digest(first)
 
 

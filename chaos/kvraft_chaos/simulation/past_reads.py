@@ -1,0 +1,22 @@
+"""Reads a past revision in one step. A node spreads such a read over several loop iterations."""
+
+from typing import Any
+
+from kvraft.core.etcd_reads import PageRead
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import KeyValue, Page
+
+
+def page_at(
+    machine: StateMachine, start: bytes, end: bytes | None, revision: int, **options: Any
+) -> Page:
+    """Return a page of keys. `options` are those of `PageRead`."""
+    page = PageRead(start, end, revision, **options)
+    while not machine.read_past(page):
+        pass
+    return page.page()
+
+
+def get_at(machine: StateMachine, key: bytes, revision: int) -> KeyValue | None:
+    entries = page_at(machine, key, key + b"\0", revision, limit=1, max_bytes=1).entries
+    return entries[0] if entries else None
