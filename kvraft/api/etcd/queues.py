@@ -15,7 +15,7 @@ from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.etcd.errors import STOPPED, translate
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
 from kvraft.api.execution.calls import Calls
-from kvraft.api.native.watches import HistoryTurns
+from kvraft.api.native.watches import next_message
 from kvraft.core.commands import Reason
 from kvraft.core.keyspace import prefix_end
 from kvraft.etcd import lease_pb2
@@ -74,9 +74,9 @@ class Contender(NamedTuple):
 class Queues:
     """Runs the recipe through the KV and Lease services."""
 
-    def __init__(self, calls: Calls, call: Call, turns: HistoryTurns) -> None:
+    def __init__(self, calls: Calls, call: Call) -> None:
         self._gateway, self._limits = calls.gateway, calls.limits
-        self._call, self._turns = call, turns
+        self._call = call
         self._departures: set[asyncio.Task[None]] = set()
 
     async def call(self, method: str, request: Any, context: RequestContext) -> Any:
@@ -217,7 +217,8 @@ class Queues:
         self, watcher: Watcher, on_change: Callable[[Change], Awaitable[bool]]
     ) -> bool:
         """Pass a watch's pending events to `on_change`, and return whether that has seen enough."""
-        while (message := await self._turns.take(watcher)) is not None or watcher.is_behind:
+        scheduler = self._gateway.scheduler
+        while (message := await next_message(watcher, scheduler)) is not None or watcher.is_behind:
             for change in () if message is None else message.changes:
                 if await on_change(change):
                     return True

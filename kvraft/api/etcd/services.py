@@ -32,7 +32,7 @@ class EtcdServices:
         calls, headers = Calls(self._gateway, requests, limits, services.buffers), Headers(node)
         watches, leases = WatchService(calls, headers), LeaseService(calls, headers)
         self._streams = (watches.streams, leases.streams)
-        queues = Queues(calls, self._call, watches.turns)
+        queues = Queues(calls, self._call)
         members = members or MemberDirectory()
         rows = etcd_methods(
             limits,

@@ -18,17 +18,18 @@ from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
 from kvraft.api.execution.calls import Calls, OpenStreams, Send
-from kvraft.api.native.watches import HistoryTurns
+from kvraft.api.native.watches import next_message
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
 from kvraft.replica.watches import Change, Message, Watcher, WatchSpec
+from kvraft.scheduler import Priority
 
 NO_WATCH: Final = -1
 """The watch ID of a refusal, and of a progress report for all watches of a stream."""
 QUEUED_REQUESTS: Final = 16
 """A stream stops reading requests while this many are waiting to be handled."""
-EVENTS_PER_ITERATION: Final = 1_000
-"""A stream yields to the event loop after encoding this many events of one revision (3 ms)."""
+EVENTS_PER_STEP: Final = 100
+"""Number of events that a stream encodes before it asks the scheduler for more time (0.3 ms)."""
 COMPACTED_IDS: Final = 64
 """Number of compacted watches whose cancellation a stream still confirms, as etcd does."""
 SEPARATE_RESPONSES: Final = 100
@@ -57,7 +58,8 @@ class WatchStream:
 
     def __init__(self, service: "WatchService", context: RequestContext, send: Send[bytes]) -> None:
         self._calls = calls = service.calls
-        self._gateway, self._headers, self._turns = calls.gateway, service.headers, service.turns
+        self._gateway, self._headers = calls.gateway, service.headers
+        self._scheduler = calls.gateway.scheduler
         self._context = context
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
@@ -75,7 +77,11 @@ class WatchStream:
 
     async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
         """Serve until the call is cancelled or fails. The client may stop sending before that."""
-        reader = asyncio.create_task(self._read(requests))
+
+        async def read() -> None:
+            await self._scheduler.pace(self._read(requests))
+
+        reader = asyncio.create_task(read())
         try:
             while self._failure is None:
                 self._work.clear()
@@ -227,7 +233,7 @@ class WatchStream:
             return
         watcher, creation, least_progress = watch
         was_behind = watcher.is_behind
-        message = await self._turns.take(watcher)
+        message = await next_message(watcher, self._scheduler)
         if message is not None or watcher.is_behind:
             self._ready[watch_id] = None
         if message is None:
@@ -274,7 +280,7 @@ class WatchStream:
         limits, previous = self._calls.limits, watch.creation.spec.previous
         largest = limits.largest_etcd_response()
         room = limits.reply_bytes if watch.creation.fragment else largest
-        events = await _encode(changes, room - HEADER_BYTES, previous=previous)
+        events = await self._encode(changes, room - HEADER_BYTES, previous=previous)
         if changes and not watch.creation.fragment:
             why = f"kvraft: the events of revision {changes[0].revision} exceed {room} bytes"
             await self._cancel(watch_id, f"{why}; watch with the option fragment")
@@ -284,9 +290,23 @@ class WatchStream:
             held = sum(change.size(previous=previous) for change in changes)
             self._held_bytes = min(held, largest)
             await self._respond(watch_id, revision, events, fragment=True)
-            events = await _encode(changes, room - HEADER_BYTES, previous=previous)
+            events = await self._encode(changes, room - HEADER_BYTES, previous=previous)
         self._held_bytes = 0
         await self._respond(watch_id, revision, events)
+
+    async def _encode(self, changes: deque[Change], room: int, *, previous: bool) -> bytes:
+        """Remove and encode as many of the first events as fit into `room` bytes, at least one."""
+        events: list[bytes] = []
+        while changes:
+            event = encoded(changes[0], previous=previous)
+            room -= len(event)
+            if room < 0 and events:
+                break
+            events.append(event)
+            changes.popleft()
+            if len(events) % EVENTS_PER_STEP == 0:
+                await self._scheduler.pause(Priority.BULK)
+        return b"".join(events)
 
     async def _report_compacted(self, watch_id: int) -> None:
         self._compacted.append(watch_id)
@@ -307,26 +327,10 @@ def _cancel_reason(error: CallError) -> str:
     return f"rpc error: code = {code.name.title().replace('_', '')} desc = {message}"
 
 
-async def _encode(changes: deque[Change], room: int, *, previous: bool) -> bytes:
-    """Remove and encode the first events: as many as fit into `room` bytes, but at least one."""
-    events: list[bytes] = []
-    while changes:
-        event = encoded(changes[0], previous=previous)
-        room -= len(event)
-        if room < 0 and events:
-            break
-        events.append(event)
-        changes.popleft()
-        if len(events) % EVENTS_PER_ITERATION == 0:
-            await asyncio.sleep(0)
-    return b"".join(events)
-
-
 class WatchService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
         self.calls, self.headers = calls, headers
         self.streams = OpenStreams()
-        self.turns = HistoryTurns()
 
     async def Watch(
         self,

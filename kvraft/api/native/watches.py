@@ -22,6 +22,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import KeyValue
 from kvraft.core.validation import name_refusal
 from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
+from kvraft.scheduler import Priority, Scheduler
 from kvraft.v1 import watch_pb2
 
 HISTORY_PAGE_MAX: Final = 200
@@ -102,26 +103,16 @@ def _following(found: Iterable[Revision], position: watch_pb2.HistoryPosition) -
             yield Change(revision, event, user, unix_ms)
 
 
-class HistoryTurns:
-    """Makes the watches that read past events take turns, one per event loop iteration."""
-
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-
-    async def take(self, watcher: Watcher) -> Message | None:
-        """Return the watch's next message, or None if no message is ready."""
-        if not watcher.is_behind:
-            return watcher.take()
-        async with self._lock:
-            message = watcher.take()
-            await asyncio.sleep(0)
-        return message
+async def next_message(watcher: Watcher, scheduler: Scheduler) -> Message | None:
+    """Return the watch's next message, or None if none is ready. Past events are bulk work."""
+    if watcher.is_behind:
+        await scheduler.turn(Priority.BULK)
+    return watcher.take()
 
 
 class WatchService:
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
-        self._turns = HistoryTurns()
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
@@ -134,7 +125,7 @@ class WatchService:
         )
         try:
             while True:
-                message = await self._turns.take(watcher)
+                message = await next_message(watcher, self._gateway.scheduler)
                 if message is not None:
                     await send(self._response(message, previous=spec.previous))
                 elif watcher.ended is not None:
