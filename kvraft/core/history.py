@@ -1,7 +1,7 @@
 """The history: the events of each revision, from which reads of past revisions are built."""
 
 from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from itertools import chain, groupby, islice
@@ -154,22 +154,39 @@ class Chunk:
     def replacements(
         self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
     ) -> Iterable["Replacement"]:
-        """Return the events with low <= offset < high, or at least those of a range of keys.
-
-        The first call with a range sorts the chunk's keys, so that writes maintain no index.
-        """
+        """Return the events with low <= offset < high, or at least those of a range of keys."""
         keys, befores, records = self.keys, self.befores, self.records
         if wanted is not None:
-            (start, end), key_at = wanted, keys.__getitem__
-            if len(self._by_key) < len(keys):
-                self._by_key = array("I", sorted(range(len(keys)), key=key_at))
-            by_key = self._by_key
-            first = bisect_left(by_key, start, key=key_at)
-            last = len(keys) if end is None else bisect_left(by_key, end, first, key=key_at)
-            if 2 * (last - first) < min(high, len(keys)) - low:
-                found = by_key[first:last]
+            found = self.offsets_of(*wanted)
+            if 2 * len(found) < min(high, len(keys)) - low:
                 return [(keys[at], befores[at], records[at]) for at in found if low <= at < high]
         return zip(keys[low:high], befores[low:high], records[low:high], strict=True)
+
+    def index(self) -> int:
+        """Add the new events to the index by key, and return their number.
+
+        Reads build the index, so that writes need not maintain it.
+        """
+        if len(self._by_key) == len(self.keys):
+            return 0
+        new, key_at = range(len(self._by_key), len(self.keys)), self.keys.__getitem__
+        if len(new) > len(self._by_key):
+            self._by_key = array("I", sorted(range(len(self.keys)), key=key_at))
+        else:
+            for offset in new:
+                insort(self._by_key, offset, key=key_at)
+        return len(new)
+
+    def offsets_of(self, start: bytes, end: bytes | None) -> Sequence[int]:
+        """Return the offsets of the events with start <= key < end, ordered by key and offset."""
+        self.index()
+        by_key, key_at = self._by_key, self.keys.__getitem__
+        first = bisect_left(by_key, start, key=key_at)
+        if end is None:
+            return by_key[first:]
+        if first == len(by_key) or key_at(by_key[first]) >= end:
+            return ()
+        return by_key[first : bisect_left(by_key, end, first, key=key_at)]
 
 
 def _bytes_of(
@@ -379,22 +396,17 @@ class History:
         index = self._index_of(position)
         return self._chunks[index:], position - self._chunks[index].first
 
-    def after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return the changes of up to `limit` revisions after `revision`, which must be retained.
-
-        If `events` is given, no further revision is added once the result has that many events.
-        """
+    def after(self, revision: int, limit: int) -> list[Revision]:
+        """Return the changes of up to `limit` revisions after a retained `revision`."""
         found: list[Revision] = []
-        seen = 0
         all_events = self._events_from(self._position_behind(revision))
         for number, group in groupby(all_events, key=itemgetter(0)):
-            if len(found) == limit or (events is not None and seen >= events):
+            if len(found) == limit:
                 break
             places = list(group)
             _, chunk, at = places[0]
             changes = tuple([each.event(offset) for _, each, offset in places])
             found.append(Revision(number, chunk.times[at], changes, *chunk.origin(at)))
-            seen += len(changes)
         return found
 
     def since(
@@ -412,13 +424,8 @@ class History:
             chunk = self._chunks[self._index_of(first + count - 1)]
             last = chunk.revisions[first + count - 1 - chunk.first]
             end = self._position_behind(last)
-        pieces: list[Iterable[Replacement]] = []
-        for chunk in self._chunks[max(0, self._index_of(first)) : self._index_of(end - 1) + 1]:
-            # The last chunk still grows, so its index would have to be built again and again.
-            wanted = None if chunk is self._chunks[-1] else keys
-            pieces.append(
-                chunk.replacements(max(0, first - chunk.first), end - chunk.first, wanted)
-            )
+        chunks = self._chunks[max(0, self._index_of(first)) : self._index_of(end - 1) + 1]
+        pieces = [it.replacements(max(0, first - it.first), end - it.first, keys) for it in chunks]
         return chain.from_iterable(pieces), last
 
     def _events_from(self, position: int) -> Iterator[tuple[int, Chunk, int]]:

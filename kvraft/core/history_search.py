@@ -1,13 +1,71 @@
-"""Searches the history backwards for the changes of some keys, with bounded work per call."""
+"""Searches the history for the changes of some keys, with bounded work per call."""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Final, NamedTuple
 
-from kvraft.core.history import History, Revision
+from kvraft.core.history import Chunk, History, Revision
 
 SEARCHED_EVENTS: Final = 16_384
 """Number of events after which a search stops at the next complete revision (about 2 ms)."""
+SCANNED_EVENTS: Final = 4_096
+"""Number of events that one step of a scan adds to the index by key (about 2 ms)."""
+LOOKUP_EVENTS: Final = 8
+"""Looking up a range in a chunk's index takes as long as indexing this many events."""
+
+# -- Forwards, for a watch
+# All watches share each chunk's index by key. Only the first watch that needs a chunk passes over
+# its events, and the others look up their own keys.
+
+
+class Scan(NamedTuple):
+    """One step of a scan."""
+
+    revisions: Iterator[Revision]
+    """The revisions with matching events, oldest first, and without their other events. The
+    iterator must be used before the state changes.
+    """
+    through: int
+    """The newest revision that the step covers."""
+
+
+def scan(history: History, start: bytes, end: bytes | None, after: int, newest: int) -> Scan:
+    """Find the events with start <= key < end in the revisions after a retained one.
+
+    `newest` is the store's revision. A step inside a large revision may only extend the index.
+    """
+    chunks, left, has_indexed = history.behind(after)[0], SCANNED_EVENTS, False
+    for count, chunk in enumerate(chunks):
+        if left <= 0:
+            through = max(chunk.revisions[0] - 1, after)
+            if has_indexed or through > after:
+                return Scan(_matching(chunks[:count], start, end, after, through), through)
+        indexed = chunk.index()
+        left -= indexed + LOOKUP_EVENTS
+        has_indexed |= indexed > 0
+    return Scan(_matching(chunks, start, end, after, newest), newest)
+
+
+def _matching(
+    chunks: list[Chunk], start: bytes, end: bytes | None, after: int, through: int
+) -> Iterator[Revision]:
+    def places() -> Iterator[tuple[int, Chunk, int]]:
+        for chunk in chunks:
+            if found := chunk.offsets_of(start, end):
+                offsets, revisions = sorted(found), chunk.revisions
+                first = bisect_right(offsets, after, key=revisions.__getitem__)
+                last = bisect_right(offsets, through, key=revisions.__getitem__)
+                yield from ((revisions[at], chunk, at) for at in offsets[first:last])
+
+    for number, group in groupby(places(), key=itemgetter(0)):
+        (_, chunk, at), *others = group
+        events = (chunk.event(at), *[each.event(offset) for _, each, offset in others])
+        yield Revision(number, chunk.times[at], events, *chunk.origin(at))
+
+
+# -- Backwards, for a page of past changes
 
 
 class Search(NamedTuple):

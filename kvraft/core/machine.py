@@ -70,7 +70,7 @@ from kvraft.core.etcd_writes import compact, plan_etcd
 from kvraft.core.frozen import FrozenState
 from kvraft.core.guards import exclusive_locks, refuse_fences
 from kvraft.core.history import Cause, HistoryPoint, Revision
-from kvraft.core.history_search import Search, oldest_unix_ms, search
+from kvraft.core.history_search import Scan, Search, oldest_unix_ms, scan, search
 from kvraft.core.keys import Keys, KeyWrite
 from kvraft.core.lessor import Lessor
 from kvraft.core.lifetimes import Lifetimes
@@ -643,9 +643,13 @@ class StateMachine:
             pass
         return page.page()
 
-    def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
+    def history_after(self, revision: int, limit: int) -> list[Revision]:
         """Return the changes after `revision`, grouped by revision."""
-        return self._history.after(revision, limit, events)
+        return self._history.after(revision, limit)
+
+    def scan_history(self, start: bytes, end: bytes | None, after: int) -> Scan:
+        """Find the next changes of a key range after a retained revision, with bounded work."""
+        return scan(self._history, start, end, after, self.revision)
 
     def search_history(self, edges: Sequence[bytes], after: int, newest: int) -> Search:
         """Search a bounded part of the history for the changes of some key ranges."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
+from itertools import islice
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from kvraft.core.access import Access, CommonName, Proof
@@ -234,7 +235,9 @@ class Permits(Generic[T]):
         self._checked_logins: tuple[Logins | None, int] = (None, 0)
         """The table of logins, and its number of removals, when these streams were last checked."""
         self.expires_unix_ms = 0
-        """The earliest expiry of a stream's token, or 0."""
+        """The earliest expiry of a checked stream's token, or 0."""
+        self.unchecked: dict[T, None] = {}
+        """The streams that a `review` has left for later. They must send nothing until then."""
 
     def add(self, stream: T, permit: Permit, need: Requirement, machine: StateMachine) -> None:
         """Track a stream that has passed its first check, which a dry run has reported already."""
@@ -256,19 +259,31 @@ class Permits(Generic[T]):
             if not self._of_logins[digest]:
                 del self._of_logins[digest]
         self._reported.discard(stream)
+        self.unchecked.pop(stream, None)
 
-    def review(self, machine: StateMachine) -> None:
-        """End the streams that have lost their right. Costs nothing if nothing has changed."""
+    def review(self, machine: StateMachine, most: int | None = None) -> bool:
+        """End the streams that have lost their right. Costs nothing if nothing has changed.
+
+        Checks at most `most` streams. Returns True if it has made others `unchecked`.
+        """
         access, expires = machine.access, self.expires_unix_ms
         if access.revision == self._checked and not (expires and expires <= self._unix_ms()):
             if self._of_logins:
                 self._review_logins(machine)
-            return
+            return False
         self._checked, self.expires_unix_ms = access.revision, 0
         if access.mode is not Mode.DRY_RUN:
             self._reported.clear()
-        if access.mode is not Mode.OFF:
-            for stream in [each for each in self._streams if each not in self._reported]:
+        self.unchecked = {} if access.mode is Mode.OFF else dict.fromkeys(self._streams)
+        for stream in list(islice(self.unchecked, most)):
+            self.check_now(stream, machine)
+        return bool(self.unchecked)
+
+    def check_now(self, stream: T, machine: StateMachine) -> None:
+        """Check a stream if it is `unchecked`."""
+        if stream in self.unchecked:
+            del self.unchecked[stream]
+            if stream not in self._reported:
                 self._check(stream, machine)
 
     def _review_logins(self, machine: StateMachine) -> None:

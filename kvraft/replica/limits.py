@@ -146,9 +146,10 @@ class ReplicaLimits:
     """Maximum number of state hashes that a node computes at once. Each computation keeps a
     copy-on-write view of the state in memory.
     """
-    watches: int = 10_000
-    """Maximum number of watches on a node. Each watch can buffer one outgoing message, which adds
-    up to 1.25 GB if all clients stop reading.
+    watches: int = 1 << 19
+    """Maximum number of watches on a node whose memory limit is unknown. Other nodes allow as many
+    watches as fit into an eighth of their memory, at 2 KiB each, and at least 10,000. A watch
+    counts once more for each KiB in the bounds of its range.
     """
     watch_message_bytes: int = 128 << 10
     """Maximum size of the events in one watch message. A larger event gets a message of its own."""
@@ -161,15 +162,13 @@ class ReplicaLimits:
     watch_total_bytes: int = 64 << 20
     """Maximum bytes buffered for all watches. A node with little memory lowers this limit."""
     watch_slice_revisions: int = 256
-    """Maximum number of past revisions that a watch reads in one event loop iteration. Reading them
-    takes less than 1 ms.
+    """Maximum number of past revisions that a watch reads in one step. Reading them takes less than
+    1 ms. Revisions that change only other keys are skipped, and do not count.
     """
     watch_slice_events: int = 1_000
-    """Maximum number of past events that a watch reads per event loop iteration (about 4 ms).
+    """Maximum number of past events that a watch reads in one step (about 4 ms).
     Revisions are read whole, so one large revision can exceed the limit.
     """
-    watch_wakes: int = 32
-    """Maximum number of watches that send events per event loop iteration (0.1 ms each)."""
     watch_pause_ms: float = 1.0
     """Pause between rounds of watch delivery, per watch served in the last round. The pause limits
     watch delivery to a tenth of the event loop's time.
@@ -217,6 +216,13 @@ QUEUE_SHARE = 32
 QUEUE_LEAST_BYTES = 4 << 20
 """Lower bound for the queue's size limit, so that two requests of the maximum size fit."""
 
+WATCH_SHARE = 8
+"""Watches may take 1/8 of the memory limit."""
+WATCH_BYTES = 2 << 10
+"""Memory of an idle watch with a short key, without its stream."""
+LEAST_WATCHES = 10_000
+"""Number of watches that a node allows, however little memory it has."""
+
 KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 
@@ -241,5 +247,6 @@ def limits_within(allowed: int) -> ReplicaLimits:
     return replace(
         limits,
         queue_bytes=min(limits.queue_bytes, most),
+        watches=max(allowed // WATCH_SHARE // WATCH_BYTES, LEAST_WATCHES),
         watch_total_bytes=min(limits.watch_total_bytes, most),
     )

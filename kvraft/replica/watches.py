@@ -1,11 +1,11 @@
 """Watches: matches events to watches, buffers the events, and wakes the watches' streams."""
 
-from bisect import bisect_left, bisect_right
-from collections import Counter, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from itertools import islice, takewhile
+from itertools import takewhile
+from math import ceil, inf
 from typing import NamedTuple, Protocol
 
 from kvraft.core.access_commands import Grant, Verb
@@ -14,8 +14,11 @@ from kvraft.core.history import Event, Revision
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
-from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.limits import WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
+from kvraft.replica.range_index import RangeIndex
+from kvraft.replica.watch_pages import Page, Pages
+from kvraft.scheduler import Priority, Scheduler
 
 # -- Topics: watches of the same keys share one buffer of events
 #
@@ -72,6 +75,10 @@ class WatchSpec:
     def wants(self, event: Event) -> bool:
         return not (self.no_deletes if event.record is None else self.no_puts)
 
+    def weight(self) -> int:
+        """Return the number of watches as which this one counts, because long keys take memory."""
+        return 1 + 2 * (len(self.start) + len(self.end or self.start)) // WATCH_BYTES
+
 
 class Change:
     """One event with its cached encodings, shared by all watches."""
@@ -111,15 +118,17 @@ class Chunk:
 class Topic:
     """A group of watches with the same keys and filters, and their shared buffer of events."""
 
-    __slots__ = ("_chunks", "_first", "members", "readers", "size_bytes", "spec")
+    __slots__ = ("_chunks", "_first", "keys", "members", "readers", "size_bytes", "spec", "unread")
 
     def __init__(self, spec: WatchSpec) -> None:
-        self.spec = spec
+        self.spec, self.keys = spec, spec.need()
         self.members = 0
         """Number of watches in this group, including those that are catching up on past events."""
         self.readers: dict[Watcher, None] = {}
+        self.unread = 0
+        """Number of readers that have not read the whole buffer."""
         self.size_bytes = 0
-        self._chunks: deque[Chunk] = deque()
+        self._chunks: list[Chunk] = []
         self._first = 0
 
     def __len__(self) -> int:
@@ -133,13 +142,14 @@ class Topic:
     def add(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
         self.size_bytes += chunk.size
+        self.unread = len(self.readers)
 
     def chunks_from(self, number: int) -> Iterator[Chunk]:
-        return islice(self._chunks, number - self._first, None)
+        return map(self._chunks.__getitem__, range(number - self._first, len(self._chunks)))
 
     def trim(self) -> None:
         """Drop the buffered events that every watch in the group has already read."""
-        self._drop(min((reader.next_chunk for reader in self.readers), default=self.end))
+        self._drop(min([each.next_chunk for each in self.readers]) if self.unread else self.end)
 
     def cut(self, keep: int) -> None:
         """Keep only the newest `keep` revisions in the buffer. Watches that still need older events
@@ -148,35 +158,27 @@ class Topic:
         begin = max(self._first, self.end - keep)
         for reader in [each for each in self.readers if each.next_chunk < begin]:
             del self.readers[reader]
+            self.unread -= 1
             reader.fall_behind(self._chunks[reader.next_chunk - self._first].revision - 1)
         self._drop(begin)
 
-    def clear(self, revision: int) -> None:
-        """Empty the buffer, so that all watches must read from the store's history instead. Watches
-        that had read the whole buffer resume after `revision`.
-        """
-        self.cut(0)
-        readers, self.readers = self.readers, {}
-        for reader in readers:
-            reader.fall_behind(revision)
-
     def _drop(self, begin: int) -> None:
-        while self._first < begin:
-            self.size_bytes -= self._chunks.popleft().size
-            self._first += 1
+        if count := begin - self._first:
+            self.size_bytes -= sum([chunk.size for chunk in self._chunks[:count]])
+            del self._chunks[:count]
+            self._first = begin
 
 
 class Topics:
-    """All groups of watches on a node, indexed by the key, prefix or range that they watch."""
+    """All groups of watches on a node, indexed by the key or the range that they watch."""
 
     def __init__(self) -> None:
         self._by_spec: dict[WatchSpec, Topic] = {}
         self._keys: dict[bytes, list[Topic]] = {}
-        self._prefixes: dict[int, dict[bytes, list[Topic]]] = {}
-        """Prefix watches, grouped by prefix length. An event needs one lookup per length."""
-        self._starts: list[bytes] = []
-        """The sorted start keys of all watched ranges, in the same order as `_ranges`."""
-        self._ranges: list[tuple[bytes | None, Topic]] = []
+        self._ranges: RangeIndex[Topic] = RangeIndex()
+        self.buffering: OrderedDict[Topic, None] = OrderedDict()
+        """The groups that have events in their buffer, in the order in which they got the first."""
+        self.size_bytes = 0
 
     def __len__(self) -> int:
         return len(self._by_spec)
@@ -188,7 +190,10 @@ class Topics:
         topic = self._by_spec.get(spec)
         if topic is None:
             topic = self._by_spec[spec] = Topic(spec)
-            self._add(topic)
+            if spec.kind is Kind.KEY:
+                self._keys.setdefault(spec.start, []).append(topic)
+            else:
+                self._ranges.add(spec.start, topic.keys.end, topic)
         topic.members += 1
         return topic
 
@@ -196,53 +201,35 @@ class Topics:
         topic.members -= 1
         if topic.members:
             return
-        del self._by_spec[topic.spec]
-        self._remove(topic)
+        spec = topic.spec
+        del self._by_spec[spec]
+        if spec.kind is not Kind.KEY:
+            self._ranges.remove(spec.start, topic.keys.end, topic)
+        elif len(same_key := self._keys[spec.start]) > 1:
+            same_key.remove(topic)
+        else:
+            del self._keys[spec.start]
 
     def matching(self, event: Event) -> list[Topic]:
         """Return the groups of watches that need to buffer this event."""
-        key = event.key
-        found = list(self._keys.get(key, ()))
-        for length, prefixes in self._prefixes.items():
-            if length <= len(key):
-                found += prefixes.get(key[:length], ())
-        begun = self._ranges[: bisect_right(self._starts, key)]
-        found += [topic for end, topic in begun if end is None or key < end]
-        return [topic for topic in found if topic.readers and topic.spec.wants(event)]
+        found = self._ranges.containing(event.key)
+        found += self._keys.get(event.key, ())
+        return found and [topic for topic in found if topic.readers and topic.spec.wants(event)]
 
-    def _add(self, topic: Topic) -> None:
-        start = topic.spec.start
-        match topic.spec.kind:
-            case Kind.KEY:
-                self._keys.setdefault(start, []).append(topic)
-            case Kind.PREFIX:
-                prefixes = self._prefixes.setdefault(len(start), {})
-                prefixes.setdefault(start, []).append(topic)
-            case Kind.RANGE:
-                index = bisect_right(self._starts, start)
-                self._starts.insert(index, start)
-                self._ranges.insert(index, (topic.spec.end, topic))
+    def buffer(self, topic: Topic, chunk: Chunk) -> None:
+        topic.add(chunk)
+        self.size_bytes += chunk.size
+        self.buffering[topic] = None
 
-    def _remove(self, topic: Topic) -> None:
-        start = topic.spec.start
-        match topic.spec.kind:
-            case Kind.KEY:
-                _drop(self._keys, start, topic)
-            case Kind.PREFIX:
-                prefixes = self._prefixes[len(start)]
-                _drop(prefixes, start, topic)
-                if not prefixes:
-                    del self._prefixes[len(start)]
-            case Kind.RANGE:
-                place = (topic.spec.end, topic)
-                index = self._ranges.index(place, bisect_left(self._starts, start))
-                del self._starts[index], self._ranges[index]
-
-
-def _drop(topics: dict[bytes, list[Topic]], start: bytes, topic: Topic) -> None:
-    topics[start].remove(topic)
-    if not topics[start]:
-        del topics[start]
+    def shrink(self, topic: Topic, keep: int | None = None) -> None:
+        """Drop the events that a group has read, and all but the newest `keep` revisions."""
+        before = topic.size_bytes
+        topic.trim()
+        if keep is not None:
+            topic.cut(keep)
+        self.size_bytes -= before - topic.size_bytes
+        if not topic.size_bytes:
+            self.buffering.pop(topic, None)
 
 
 # -- One watch
@@ -313,7 +300,8 @@ class Watcher:
         self.topic = topic
         self.position = position
         self.progress_s = progress_s
-        self.deadline = hub.now() + progress_s
+        """Interval between progress notifications; infinite if the client wants none."""
+        self.deadline = inf
         """Time at which the node next checks whether to send a progress notification."""
         self.sent_revision = position
         """The revision that the watch's last message reported to the client."""
@@ -339,6 +327,7 @@ class Watcher:
 
     def take(self) -> Message | None:
         """Return the watch's next message, or None if no message is ready. Never blocks."""
+        self._hub.check_rights(self)
         if self.ended is not None:
             return None
         if not self._greeted:
@@ -358,6 +347,7 @@ class Watcher:
 
         The hub must have been fed `revision`. Later events stay in the buffer for `take`.
         """
+        self._hub.check_rights(self)
         if self.next_chunk < 0 or self.ended is not None:
             return None
         chunks = self.topic.chunks_from(self.next_chunk)
@@ -400,6 +390,10 @@ class Watcher:
     def close(self) -> None:
         self.end(Reason.SHUTTING_DOWN, "the watch was closed", counted_as=CLOSED)
 
+    def close_soon(self) -> None:
+        """Close the watch when the node has time, for a caller that has any number to close."""
+        self._hub.on_abandoned(self)
+
     def _message(self, changes: list[Change]) -> Message:
         is_mark, self._mark = self._mark, False
         self.sent_revision, self.sent_at = self.position, self._hub.now()
@@ -418,9 +412,11 @@ class Watcher:
             if chunk.revision > self.position:
                 break
             self.next_chunk += 1
+            if self.is_idle:
+                self._hub.on_buffer_read(self.topic)
 
     def _from_history(self) -> list[Change]:
-        past, limits = self._hub.past(), self._hub.limits
+        hub, past = self._hub, self._hub.past()
         changes: list[Change] = []
         if self.position < past.compacted_revision:
             oldest = past.compacted_revision + 1
@@ -428,30 +424,39 @@ class Watcher:
             self.end(Reason.COMPACTED, text, oldest)
             return changes
         if self.position < past.revision:
-            bounds = limits.watch_slice_revisions, limits.watch_slice_events
-            revisions = past.history_after(self.position, *bounds)
-            changes, is_all = self._pack(self._chosen(revisions))
+            known = hub.pages.find(self.topic, self.position)
+            page = known or self._read_page(past)
+            changes, is_all = self._pack(page.items)
+            if known is None and page.items and (self.topic.members > 1 or not is_all):
+                hub.pages.add(self.topic, page)
             if not is_all:
                 return changes
-            # Advance to the last revision read. If there were no events, skip to the current one.
-            last = revisions[-1].revision if revisions else past.revision
-            self.position = max(self.position, last)
+            self.position = page.through
         if self.position >= past.revision:
-            self.next_chunk = self.topic.end
-            self.topic.readers[self] = None
+            hub.on_caught_up(self)
         return changes
 
-    def _chosen(self, revisions: Iterable[Revision]) -> Iterator[Chunk]:
-        spec = self.topic.spec
-        for revision in revisions:
-            number = revision.revision
-            changes = [
-                Change(number, event, revision.user, revision.unix_ms)
-                for event in revision.events
-                if spec.has(event.key) and spec.wants(event)
-            ]
+    def _read_page(self, past: StateMachine) -> Page[Chunk]:
+        """Read the past events for this watch's next message, with a bounded amount of work."""
+        spec, limits, (_, start, end) = self.topic.spec, self._hub.limits, self.topic.keys
+        revisions, through = past.scan_history(start, end, self.position)
+        chunks: list[Chunk] = []
+        size = seen = 0
+        for count, (number, _, events, user, unix_ms) in enumerate(revisions, 1):
+            changes = [Change(number, each, user, unix_ms) for each in events if spec.wants(each)]
             if changes:
-                yield Chunk(number, changes, previous=spec.previous)
+                chunk = Chunk(number, changes, previous=spec.previous)
+                if chunks and size + chunk.size > limits.watch_message_bytes:
+                    through = number - 1
+                    break
+                chunks.append(chunk)
+                size += chunk.size
+            seen += len(events)
+            is_full = size >= limits.watch_message_bytes or seen >= limits.watch_slice_events
+            if is_full or count == limits.watch_slice_revisions:
+                through = number
+                break
+        return Page(self.position, through, chunks, size)
 
     def _pack(self, chunks: Iterable[Chunk]) -> tuple[list[Change], bool]:
         """Return the events that fit into one watch message, and whether all events fit."""
@@ -479,7 +484,7 @@ class Watcher:
             return list(chunk.changes)
         begin = end = self._part
         size = 0
-        for change in chunk.changes[begin:]:
+        for change in map(chunk.changes.__getitem__, range(begin, len(chunk.changes))):
             size += change.size(previous=self.topic.spec.previous)
             if end > begin and size > limit:
                 break
@@ -490,12 +495,14 @@ class Watcher:
 
 # -- All watches of one node
 #
-# New events wake a watch, which sends them once its client is ready. To keep the node responsive,
-# only a few watches are woken per loop iteration. The more watches, the longer events are batched.
+# New events wake a watch, which sends them once its client is ready. The more watches are woken,
+# the longer events are batched. Work that concerns many watches runs as the scheduler allows.
 
 
 class Alarm(Protocol):
-    """The clock and the timers used to serve watches and lock requests."""
+    """The clock, the timers and the scheduler used to serve watches and lock requests."""
+
+    scheduler: Scheduler
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
@@ -523,6 +530,47 @@ WATCH_ENDS = (
 """All reasons for which a watch can be closed."""
 
 
+WAKE_S = 1e-4
+"""Estimate of the time that a woken watch needs to send a message."""
+CHECKED_AT_ONCE = 256
+"""Number of watches that are checked as soon as rights change. The others follow in steps, and each
+is checked before it sends another message.
+"""
+PROGRESS_STEPS = 64
+"""Progress notifications are up to 1/64 of their interval late, so that watches share deadlines."""
+PAGES_SHARE = 4
+"""Pages of past events take at most a quarter as much memory as the buffers of new events."""
+
+
+class _Sweep:
+    """Applies an action to queued watches, in as many loop iterations as the scheduler requires."""
+
+    def __init__(
+        self, scheduler: Scheduler, priority: Priority, action: Callable[[Watcher], None]
+    ) -> None:
+        self._scheduler, self._priority, self._action = scheduler, priority, action
+        self._queue: deque[Watcher] = deque()
+        self.is_running = False
+
+    def extend(self, watchers: Iterable[Watcher]) -> None:
+        self._queue += watchers
+        if self._queue and not self.is_running:
+            self.is_running = True
+            self._scheduler.soon(self._priority, self._run)
+
+    def replace(self, watchers: Iterable[Watcher]) -> None:
+        self._queue.clear()
+        self.extend(watchers)
+
+    def _run(self) -> None:
+        while self._queue:
+            self._action(self._queue.popleft())
+            if self._scheduler.should_yield():
+                break
+        self.is_running = False
+        self.extend(())  # queues the next step if watches are left
+
+
 class WatchHub:
     """Distributes events to the watches of a node, and wakes their streams."""
 
@@ -537,19 +585,30 @@ class WatchHub:
         self.limits = limits
         self.past = past
         self.now = alarm.now
+        self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
+        self.weight = 0
+        """The total weight of the open watches, which `limits.watches` bounds."""
         self._alarm = alarm
+        self._scheduler = scheduler = alarm.scheduler
         self._topics = Topics()
         self._watchers: dict[Watcher, None] = {}
+        self._behind: dict[Watcher, None] = {}
         self._needing_leader: dict[Watcher, None] = {}
+        self._wanting_progress: dict[Watcher, None] = {}
         self._permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
         self._marks: Deadlines[Watcher] = Deadlines()
         self._news: dict[Topic, None] = {}
-        self._to_wake: deque[Watcher] = deque()
+        self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
+        self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
+        self._to_check = _Sweep(scheduler, Priority.BULK, self.check_rights)
+        self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
+        self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
+        self._near_compaction = _Sweep(scheduler, Priority.BULK, self._mark_before_compaction)
         self._flush_at = 0.0
         self._alarm_at = 0.0
+        self._is_led = True
         self._led_at = alarm.now()
         self._known = 1  # newest revision whose events were passed to the watches
-        self._size_bytes = 0
         self._marked_behind = 1
         self._stopped: str | None = None
         self.fell_behind = 0
@@ -562,14 +621,15 @@ class WatchHub:
     def lag(self) -> int:
         """Return the number of revisions by which the slowest watch lags behind the store."""
         newest = self.past().revision
-        behind = (newest - each.position for each in self._watchers if not each.is_idle)
-        return max(behind, default=0)
+        readers = (each for topic in self._topics.buffering for each in topic.readers)
+        lagging = [*self._behind, *(each for each in readers if not each.is_idle)]
+        return max((newest - each.position for each in lagging), default=0)
 
     def open(
         self,
         spec: WatchSpec,
         start: int | None,
-        progress_ms: int,
+        progress_ms: int | None,
         on_news: Callable[[], None],
         permit: Permit = ANONYMOUS_PERMIT,
     ) -> Watcher | WatchEnd | RequestFailure:
@@ -577,6 +637,7 @@ class WatchHub:
 
         In the second case, run a read barrier first, so that the current revision is not stale.
         While access control is on, the watch ends as soon as its client may not read all its keys.
+        If `progress_ms` is None, the watch gets no progress notifications.
         """
         past = self.past()
         # Revision 1 is the empty store, which has no events.
@@ -590,12 +651,18 @@ class WatchHub:
             return WatchEnd(Reason.COMPACTED, text, position + 1, oldest)
         self._known = past.revision
         topic = self._topics.join(spec)
-        watcher = Watcher(self, topic, position, progress_ms / 1000, on_news)
-        self._watchers[watcher] = None
+        progress_s = inf if progress_ms is None else progress_ms / 1000
+        watcher = Watcher(self, topic, position, progress_s, on_news)
+        self._watchers[watcher] = self._behind[watcher] = None
+        self.weight += spec.weight()
+        if position >= past.revision:
+            self.on_caught_up(watcher)
         if spec.needs_leader:
             self._needing_leader[watcher] = None
-        self._marks.add(watcher)
-        self._permits.add(watcher, permit, spec.need(), past)
+        if progress_ms is not None:
+            self._wanting_progress[watcher] = None
+            self._plan_progress(watcher, watcher.sent_at)
+        self._permits.add(watcher, permit, topic.keys, past)
         return watcher.ended or watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
@@ -607,40 +674,46 @@ class WatchHub:
         for revision in revisions:
             self._buffer(revision)
         # A watch that ends now must know of the buffered events, or it would resume after them.
-        self._permits.review(past)
+        self._review_rights(past)
         if past.compacted_revision > self._marked_behind:
-            self._mark_before_compaction(past)
+            self._marked_behind = (past.compacted_revision + past.revision) // 2
+            self._near_compaction.replace(self._wanting_progress)
         if self._news:
             self._alarm.wake()
 
     def replaced(self) -> None:
         """Make all watches continue from the store's history after a snapshot is installed."""
         known, self._known = self._known, self.past().revision
+        for topic in list(self._topics.buffering):
+            self._topics.shrink(topic, 0)
         for topic in self._topics:
-            topic.clear(known)
-        self._size_bytes = 0
+            for reader in topic.readers:
+                reader.fall_behind(known)
+            topic.readers.clear()
         self._news.clear()
-        self._permits.review(self.past())
-        self._alarm.wake()
+        self._review_rights(self.past())
 
     def tick(self, now: float, *, is_led: bool) -> None:
         """Send pending events and progress notifications. `is_led` is True if a leader is known."""
+        self._is_led = is_led
         if is_led:
             self._led_at = now
         if not self._watchers:
             return
         if self._permits.expires_unix_ms:
-            self._permits.review(self.past())
-        if not is_led and self._needing_leader and self._is_leaderless(now):
-            text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
-            for watcher in list(self._needing_leader):
-                watcher.end(Reason.NO_QUORUM, text)
-        for watcher in self._marks.take_due(now):
-            self._check_progress(watcher, now, is_led=is_led)
-        if self._news and now >= self._flush_at and not self._to_wake:
-            self._flush(now)
-        if self._to_wake or self._news:
-            self._wake_some(now)
+            self._review_rights(self.past())
+        if not is_led and not self._leaderless.is_running and self._is_leaderless(now):
+            self._leaderless.extend(self._needing_leader)
+        if due := self._marks.take_due(now):
+            self._due_progress.extend(due)
+        if self._news:
+            if now >= self._flush_at and not self._to_wake.is_running:
+                self._flush(now)
+            elif now >= self._flush_at:
+                self._alarm.wake()
+            elif self._alarm_at <= now:
+                self._alarm_at = self._flush_at
+                self._alarm.wake_in(self._flush_at - now)
 
     def revoke_all(self, refused: Refused) -> None:
         """Close all watches, because no client may use this node any more."""
@@ -655,20 +728,44 @@ class WatchHub:
 
     # -- called by the watches
 
+    def check_rights(self, watcher: Watcher) -> None:
+        """End a watch if it has lost its right in a change that it has not been checked for."""
+        if watcher in self._permits.unchecked:
+            self._permits.check_now(watcher, self.past())
+
+    def on_abandoned(self, watcher: Watcher) -> None:
+        self._to_close.extend((watcher,))
+
     def on_closed(self, watcher: Watcher) -> None:
+        topic = watcher.topic
         del self._watchers[watcher]
-        self._needing_leader.pop(watcher, None)
+        self.weight -= topic.spec.weight()
+        for group in (self._behind, self._needing_leader, self._wanting_progress, topic.readers):
+            group.pop(watcher, None)
         self._marks.discard(watcher)
         self._permits.discard(watcher)
-        watcher.topic.readers.pop(watcher, None)
-        self._topics.leave(watcher.topic)
-        if not watcher.topic.members:
-            self._news.pop(watcher.topic, None)
-            self._size_bytes -= watcher.topic.size_bytes
+        if watcher.next_chunk >= 0 and not watcher.is_idle:
+            self.on_buffer_read(topic)
+        self._topics.leave(topic)
+        if not topic.members:
+            self._news.pop(topic, None)
+            self.pages.discard(topic)
+
+    def on_buffer_read(self, topic: Topic) -> None:
+        """Note that a reader needs nothing more from its group's buffer."""
+        topic.unread -= 1
+        if not topic.unread:
+            self._topics.shrink(topic)
 
     def on_fallen_behind(self, watcher: Watcher) -> None:
         self.fell_behind += 1
-        self._to_wake.append(watcher)
+        self._behind[watcher] = None
+        self._to_wake.extend((watcher,))
+
+    def on_caught_up(self, watcher: Watcher) -> None:
+        del self._behind[watcher]
+        watcher.next_chunk = watcher.topic.end
+        watcher.topic.readers[watcher] = None
 
     # -- internal methods
 
@@ -676,8 +773,11 @@ class WatchHub:
         if self._stopped is not None:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self.limits.watches
-        if len(self._watchers) >= limit:
-            text = f"too many watches are open on this node (limit {limit})"
+        if self.weight + spec.weight() > limit:
+            text = (
+                f"too many watches are open on this node (limit {limit}); use another node, "
+                "or give this node more memory"
+            )
             return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         if spec.needs_leader and self._is_leaderless(self._alarm.now()):
             text, retry_ms = "this node knows no leader", self.limits.retry_ms
@@ -690,8 +790,17 @@ class WatchHub:
     def _revoke(watcher: Watcher, refused: Refused) -> None:
         watcher.end(refused.reason, refused.message)
 
+    def _review_rights(self, past: StateMachine) -> None:
+        if self._permits.review(past, CHECKED_AT_ONCE):
+            self._to_check.replace(self._permits.unchecked)
+
     def _is_leaderless(self, now: float) -> bool:
         return (now - self._led_at) * 1000 >= self.limits.watch_leaderless_ms
+
+    def _end_without_leader(self, watcher: Watcher) -> None:
+        if not self._is_led:
+            text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
+            watcher.end(Reason.NO_QUORUM, text)
 
     def _buffer(self, revision: Revision) -> None:
         found: dict[Topic, list[Change]] = {}
@@ -703,50 +812,45 @@ class WatchHub:
                     found.setdefault(topic, []).append(change)
         for topic, changes in found.items():
             chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
-            topic.add(chunk)
-            self._size_bytes += chunk.size
+            self._topics.buffer(topic, chunk)
             self._news[topic] = None
             self._bound(topic)
 
     def _bound(self, topic: Topic) -> None:
-        limits = self.limits
+        limits, topics = self.limits, self._topics
         if (
             len(topic) > limits.watch_buffer_revisions
             or topic.size_bytes > limits.watch_buffer_bytes
         ):
-            self._shrink([topic], len(topic) // 2)
-        if self._size_bytes > limits.watch_total_bytes:
-            self._shrink(list(self._topics), None)
-        if self._size_bytes > limits.watch_total_bytes:
-            self._shrink(list(self._topics), 0)
+            topics.shrink(topic, len(topic) // 2)
+        while topics.size_bytes > limits.watch_total_bytes:
+            oldest = next(iter(topics.buffering))
+            topics.shrink(oldest)
+            if topics.size_bytes > limits.watch_total_bytes:
+                topics.shrink(oldest, 0)
 
-    def _shrink(self, topics: list[Topic], keep: int | None) -> None:
-        for topic in topics:
-            before = topic.size_bytes
-            topic.trim()
-            if keep is not None:
-                topic.cut(keep)
-            self._size_bytes -= before - topic.size_bytes
-
-    def _mark_before_compaction(self, past: StateMachine) -> None:
-        """Send idle watches a progress notification before their last revision is compacted."""
-        self._marked_behind = (past.compacted_revision + past.revision) // 2
-        for watcher in self._watchers:
-            if watcher.sent_revision < self._marked_behind and watcher.is_idle:
-                self._mark(watcher)
-        self._alarm.wake()
-
-    def _check_progress(self, watcher: Watcher, now: float, *, is_led: bool) -> None:
-        """Send a due progress notification, but only while the node knows a leader."""
-        if is_led and watcher.is_idle and now >= watcher.sent_at + watcher.progress_s:
+    def _mark_before_compaction(self, watcher: Watcher) -> None:
+        """Send an idle watch a progress notification before its last revision is compacted."""
+        if watcher.sent_revision < self._marked_behind and watcher.is_idle:
             self._mark(watcher)
-        next_at = watcher.sent_at + watcher.progress_s
-        watcher.deadline = next_at if next_at > now else now + watcher.progress_s
+
+    def _check_progress(self, watcher: Watcher) -> None:
+        """Send a due progress notification, but only while the node knows a leader."""
+        if watcher.ended is None:
+            now = self.now()
+            is_due = now >= watcher.sent_at + watcher.progress_s
+            if is_due and self._is_led and watcher.is_idle:
+                self._mark(watcher)
+            self._plan_progress(watcher, now if is_due else watcher.sent_at)
+
+    def _plan_progress(self, watcher: Watcher, since: float) -> None:
+        step = watcher.progress_s / PROGRESS_STEPS
+        watcher.deadline = ceil((since + watcher.progress_s) / step) * step
         self._marks.add(watcher)
 
     def _mark(self, watcher: Watcher) -> None:
         watcher.mark()
-        self._to_wake.append(watcher)
+        self._to_wake.extend((watcher,))
 
     def _flush(self, now: float) -> None:
         """Wake the watches that have new events, then pause in proportion to their number."""
@@ -754,19 +858,14 @@ class WatchHub:
         woken = 0
         for topic in self._news:
             woken += len(topic.readers)
-            for reader in topic.readers:
-                reader.is_due = True
-                self._to_wake.append(reader)
-        self._shrink(list(self._news), None)
+            self._to_wake.extend(topic.readers)
+            if len(topic) > 1:
+                self._topics.shrink(topic)
         self._news.clear()
         pause_ms = min(limits.watch_gather_ms, woken * limits.watch_pause_ms)
         self._flush_at = now + pause_ms / 1000
 
-    def _wake_some(self, now: float) -> None:
-        for _ in range(min(len(self._to_wake), self.limits.watch_wakes)):
-            self._to_wake.popleft().wake()
-        if self._to_wake:
-            self._alarm.wake()
-        elif self._news and self._alarm_at <= now:
-            self._alarm_at = self._flush_at
-            self._alarm.wake_in(max(0.0, self._flush_at - now))
+    def _wake(self, watcher: Watcher) -> None:
+        watcher.is_due = True
+        watcher.wake()
+        self._scheduler.reserve(WAKE_S)

@@ -1,7 +1,10 @@
 """A watch hub; the test controls its history and clock."""
 
+from scheduling import ManualLoop
+
 from kvraft.core.access import Access
-from kvraft.core.history import Cause, Event, Revision
+from kvraft.core.history import Cause, Event, History, Revision
+from kvraft.core.history_search import Scan, scan
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.watches import Kind, Message, Watcher, WatchHub, WatchSpec
 
@@ -11,7 +14,6 @@ SMALL = ReplicaLimits(
     watch_buffer_revisions=8,
     watch_slice_revisions=3,
     watch_slice_events=4,
-    watch_wakes=2,
 )
 ALL = WatchSpec(Kind.PREFIX, b"")
 
@@ -31,38 +33,28 @@ class FakePast:
         self.access = Access()
         self.revision = 1
         self.compacted_revision = 1
-        self.kept: list[Revision] = []
         self.everything: list[Revision] = []
-        self.asked: list[tuple[int, int]] = []
+        self.scanned: list[int] = []
+        self._history = History()
 
     def write(self, *events: Event) -> list[Revision]:
         self.revision += 1
-        self.kept.append(Revision(self.revision, 0, events))
-        self.everything.append(self.kept[-1])
-        return self.kept[-1:] if events else []
-
-    def compact(self, revision: int) -> None:
-        self.compacted_revision = revision
-        self.kept = [each for each in self.kept if each.revision > revision]
+        self.everything.append(Revision(self.revision, 0, events))
+        self._history.append(self.everything[-1])
+        return self.everything[-1:] if events else []
 
     def successor(self) -> "FakePast":
         """Return a copy, as a snapshot contains it."""
         newer = FakePast()
-        newer.revision, newer.compacted_revision = self.revision, self.compacted_revision
-        newer.kept, newer.everything = list(self.kept), list(self.everything)
+        for each in self.everything:
+            newer.write(*each.events)
+        newer.compacted_revision = self.compacted_revision
         return newer
 
-    def history_after(self, revision: int, limit: int, events: int | None) -> list[Revision]:
-        assert revision >= self.compacted_revision, "the caller checks the bound"
-        self.asked.append((revision, limit))
-        found: list[Revision] = []
-        for each in self.kept:
-            is_full = events is not None and sum(len(one.events) for one in found) >= events
-            if len(found) == limit or is_full:
-                break
-            if each.revision > revision and each.events:
-                found.append(each)
-        return found
+    def scan_history(self, start: bytes, end: bytes | None, after: int) -> Scan:
+        assert after >= self.compacted_revision, "the caller checks the bound"
+        self.scanned.append(after)
+        return scan(self._history, start, end, after, self.revision)
 
 
 class WatchHubHarness:
@@ -74,6 +66,8 @@ class WatchHubHarness:
         self.woken = 0
         self.alarms: list[float] = []
         self.called: dict[Watcher, int] = {}
+        self.loop = ManualLoop()
+        self.scheduler = self.loop.scheduler
         self.hub = WatchHub(self, limits, lambda: self.past)
 
     def now(self) -> float:
@@ -102,6 +96,8 @@ class WatchHubHarness:
     def tick(self, seconds: float = 0.0, *, is_led: bool = True) -> None:
         self.time += seconds
         self.hub.tick(self.now(), is_led=is_led)
+        for _ in range(2):  # a progress check, and the wake that follows it
+            self.loop.iterate()
 
     def settle(self) -> None:
         """Let enough time pass for all watches to be notified."""

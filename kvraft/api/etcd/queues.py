@@ -189,13 +189,13 @@ class Queues:
 
         Also return if events were compacted, in which case the caller must read the keys again.
         """
-        news, pause_ms = asyncio.Event(), self._limits.etcd_progress_ms
+        news = asyncio.Event()
         watchers: list[Watcher] = []
         try:
             for spec in specs:
                 own = replace(spec, needs_leader=requires_leader(context))
                 watcher = await self._gateway.watch(
-                    context, own, after + 1, progress_ms=pause_ms, notify=news.set
+                    context, own, after + 1, progress_ms=None, notify=news.set
                 )
                 watchers.append(watcher)
             while True:

@@ -53,7 +53,7 @@ def creation_of(
 
 
 def _keys(start: bytes, end: bytes | None) -> tuple[Kind, bytes, bytes | None]:
-    """Prefer a key or a prefix to a range, because the hub searches ranges one by one."""
+    """Describe the keys as kvraft's own API would. The hub finds a single key fastest."""
     if end == start + b"\0":
         return Kind.KEY, start, None
     if start == b"\0" and end is None:

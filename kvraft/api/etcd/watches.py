@@ -21,7 +21,7 @@ from kvraft.api.execution.calls import Calls, OpenStreams, Send
 from kvraft.api.native.watches import next_message
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.watches import Change, Message, Watcher, WatchSpec
+from kvraft.replica.watches import Change, Message, Watcher
 from kvraft.scheduler import Priority
 
 NO_WATCH: Final = -1
@@ -90,6 +90,7 @@ class WatchStream:
                 ready, self._ready = self._ready, {}
                 for watch_id in ready:
                     await self._serve(watch_id)
+                    await self._scheduler.pause(Priority.HEAVY)
                 if self._owes_progress:
                     await self._report_progress()
                 if not self._ready:
@@ -97,8 +98,8 @@ class WatchStream:
             raise self._failure
         finally:
             reader.cancel()
-            for watch in self._watches.values():
-                watch.watcher.close()
+            while self._watches:
+                self._watches.popitem()[1].watcher.close_soon()
 
     def stop(self, reason: Exception) -> None:
         """Fail the stream with `reason`."""
@@ -145,7 +146,7 @@ class WatchStream:
         revision, watch_id = self._gateway.answered_revision, creation.watch_id or self._choose_id()
         start = creation.start or revision + 1
         try:
-            watcher = await self._open(watch_id, creation.spec, start)
+            watcher = await self._open(watch_id, creation, start)
         except CallError as error:
             if error.reason is Reason.COMPACTED:
                 # clientv3 would lose the compacted revision if one response said both things.
@@ -153,9 +154,7 @@ class WatchStream:
                 await self._report_compacted(watch_id)
             elif error.reason in REASONS:
                 await self._refuse(_cancel_reason(error))
-            elif error.reason is Reason.OVERLOAD:
-                await self._refuse(f"kvraft: {error.message}")
-            else:
+            else:  # clients give up a refused watch, but resume a failed stream at another node
                 raise
             return
         self._watches[watch_id] = _Watch(watcher, creation, creation.start or revision)
@@ -163,8 +162,9 @@ class WatchStream:
         self._ready[watch_id] = None
         await self._respond(watch_id, revision, created=True)
 
-    async def _open(self, watch_id: int, spec: WatchSpec, start: int) -> Watcher:
-        gateway, progress_ms = self._gateway, self._calls.limits.etcd_progress_ms
+    async def _open(self, watch_id: int, creation: Creation, start: int) -> Watcher:
+        gateway, spec = self._gateway, creation.spec
+        progress_ms = self._calls.limits.etcd_progress_ms if creation.progress_notify else None
         if start < gateway.oldest_etcd_watch:
             await gateway.access_controller.require(self._context, spec.need())
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, "the start is compacted")
@@ -206,18 +206,21 @@ class WatchStream:
         A client resumes each watch after the reported revision, so no watch may be short of that
         revision or beyond it. While a watch reads past events, the report is postponed.
         """
-        revision, watches = self._gateway.revision, list(self._watches.items())
-        if not watches or any(watch.least_progress > revision for _, watch in watches):
+        revision, watches = self._gateway.revision, self._watches
+        if any(each in watches and watches[each].watcher.is_behind for each in self._ready):
+            return
+        if not watches or any(watch.least_progress > revision for watch in watches.values()):
             self._owes_progress = False  # etcd does not answer either
             return
-        if any(watch.watcher.is_behind for _, watch in watches):
-            return
-        for watch_id, watch in watches:
+        for watch_id in list(watches):
+            watch = watches[watch_id]
             while (message := watch.watcher.take_through(revision)) is not None:
                 await self._send_events(watch_id, watch, message, are_new=True)
             if watch.watcher.is_behind or watch.watcher.ended is not None:
                 self._on_news(watch_id)
                 return
+            if self._scheduler.should_yield():
+                await self._scheduler.turn(Priority.BULK)
         self._owes_progress = False
         await self._respond(NO_WATCH, revision)
 
@@ -231,7 +234,7 @@ class WatchStream:
         """Send a watch's next message, if it has one."""
         if (watch := self._watches.get(watch_id)) is None:
             return
-        watcher, creation, least_progress = watch
+        watcher, _, least_progress = watch
         was_behind = watcher.is_behind
         message = await next_message(watcher, self._scheduler)
         if message is not None or watcher.is_behind:
@@ -241,7 +244,7 @@ class WatchStream:
                 await self._on_end(watch_id, self._gateway.watch_error(watcher.ended))
         elif message.changes:
             await self._send_events(watch_id, watch, message, are_new=not was_behind)
-        elif creation.progress_notify and least_progress <= self._gateway.revision:
+        elif least_progress <= self._gateway.revision:
             await self._respond(watch_id, message.revision)
 
     async def _on_end(self, watch_id: int, error: CallError) -> None:

@@ -224,7 +224,7 @@ class Gateway:
         spec: WatchSpec,
         start: int | None,
         *,
-        progress_ms: int,
+        progress_ms: int | None,
         notify: Callable[[], None],
     ) -> Watcher:
         """Open a watch at revision `start` (None means now). The caller must close the watch.

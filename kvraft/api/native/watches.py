@@ -106,7 +106,7 @@ def _following(found: Iterable[Revision], position: watch_pb2.HistoryPosition) -
 async def next_message(watcher: Watcher, scheduler: Scheduler) -> Message | None:
     """Return the watch's next message, or None if none is ready. Past events are bulk work."""
     if watcher.is_behind:
-        await scheduler.turn(Priority.BULK)
+        await scheduler.pause(Priority.BULK)
     return watcher.take()
 
 

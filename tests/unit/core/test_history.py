@@ -275,7 +275,4 @@ def test_the_events_read_at_a_time_are_bounded_but_revisions_stay_whole():
         record = (b"", revision, revision, 1, 0)
         events = tuple(Event(b"%d" % n, record, None, Cause.REQUEST) for n in range(10))
         history.append(Revision(revision, 0, events))
-    assert [len(each.events) for each in history.after(1, 99, events=25)] == [10, 10, 10]
-    assert [each.revision for each in history.after(1, 99, events=1)] == [2]
-    assert [each.revision for each in history.after(9, 99, events=25)] == [10, 11]
-    assert [each.revision for each in history.after(1, 2, events=25)] == [2, 3]
+    assert [(each.revision, len(each.events)) for each in history.after(1, 2)] == [(2, 10), (3, 10)]

@@ -124,6 +124,7 @@ def test_a_small_node_keeps_less_log_and_shorter_queues():
     usual, small = ReplicaLimits(), limits_within(200 * MIB)
 
     assert limits_within(0) == limits_within(8 << 30) == usual
+    assert [limits_within(each * MIB).watches for each in (100, 2_048)] == [10_000, 131_072]
     assert small.queue_bytes < usual.queue_bytes
     assert small.watch_total_bytes < usual.watch_total_bytes
     assert log_tail_bytes(0) == log_tail_bytes(8 << 30) == LOG_TAIL_BYTES

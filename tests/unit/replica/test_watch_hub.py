@@ -1,11 +1,16 @@
 """The watch hub: which events and progress each watch gets, and when."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, drain, keys, put
 
+from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Reason
+from kvraft.core.history import Chunk
+from kvraft.core.results import Refused
+from kvraft.replica.credentials import Permit
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import Kind, Message, WatchEnd, WatchSpec
 
@@ -80,7 +85,7 @@ def test_a_closed_watch_leaves_nothing_behind(harness: WatchHubHarness) -> None:
         harness.open(spec).close()
     topics = harness.hub._topics
     assert (len(harness.hub), len(topics)) == (0, 0)
-    assert (topics._keys, topics._prefixes, topics._ranges) == ({}, {}, [])
+    assert (topics._keys, bool(topics._ranges), harness.hub.weight) == ({}, False, 0)
 
 
 def test_watches_of_the_same_keys_share_each_change(harness: WatchHubHarness) -> None:
@@ -138,7 +143,7 @@ def test_a_watch_from_an_older_revision_reads_history_in_steps_and_then_live_eve
     assert watcher.is_behind
     got = keys(drain(watcher))
     assert got == [b"%d" % number for number in range(1, 10)]
-    assert all(limit == 3 for _, limit in harness.past.asked)
+    assert harness.past.scanned == [3, 8, 14, 20]
     assert not watcher.is_behind
     harness.write(put(b"live"))
     harness.settle()
@@ -191,7 +196,7 @@ def test_a_slow_watch_reads_history_and_the_others_do_not(harness: WatchHubHarne
         harness.write(put(b"%d" % number))
         harness.settle()
         got += keys(drain(fast))
-    assert harness.past.asked == []
+    assert harness.past.scanned == []
     assert slow.is_behind
     assert harness.hub.fell_behind == 1
     assert got == keys(drain(slow)) == [b"%d" % number for number in range(40)]
@@ -227,8 +232,7 @@ def test_an_installed_snapshot_feeds_the_watches_from_its_history(
     harness.write(put(b"a"))
     harness.settle()
     got = keys(drain(watcher)) if drained else []
-    newer = FakePast()
-    newer.kept, newer.revision = list(harness.past.kept), harness.past.revision
+    newer = harness.past.successor()
     newer.write(put(b"b"))
     newer.write(put(b"c"))
     newer.compacted_revision = 2 if drained else 1
@@ -337,7 +341,7 @@ def test_watches_are_bounded(harness: WatchHubHarness) -> None:
 
 
 def test_news_go_out_at_once_when_idle_and_are_gathered_when_many_watch() -> None:
-    harness = WatchHubHarness(replace(SMALL, watches=500, watch_wakes=1_000))
+    harness = WatchHubHarness(replace(SMALL, watches=500))
     watchers = [harness.open() for _ in range(50)]
     for watcher in watchers:
         drain(watcher)
@@ -357,17 +361,15 @@ def test_news_go_out_at_once_when_idle_and_are_gathered_when_many_watch() -> Non
     assert keys(drain(watchers[0])) == [b"b", b"c"]
 
 
-def test_many_watches_are_woken_over_several_turns(harness: WatchHubHarness) -> None:
-    watchers = [harness.open() for _ in range(5)]
-    for watcher in watchers:
-        drain(watcher)
+def test_many_watches_are_woken_over_several_iterations() -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=1_000))
+    for _ in range(1_000):
+        drain(harness.open())
     harness.write(put(b"a"))
-    reached = []
-    for _ in range(3):
-        before = harness.woken
-        harness.tick()
-        reached.append((len(harness.called), harness.woken > before))
-    assert reached == [(2, True), (4, True), (5, False)]
+    harness.tick()
+    assert 0 < len(harness.called) < 200
+    harness.settle()
+    assert len(harness.called) == 1_000
 
 
 def test_delivered_events_are_freed(harness: WatchHubHarness) -> None:
@@ -377,7 +379,7 @@ def test_delivered_events_are_freed(harness: WatchHubHarness) -> None:
         harness.write(put(b"%d" % number, b"x" * 100))
         harness.settle()
         drain(watcher)
-    assert harness.hub._size_bytes < 1_000
+    assert harness.hub._topics.size_bytes == 0
 
 
 def test_all_buffers_together_are_bounded() -> None:
@@ -389,21 +391,108 @@ def test_all_buffers_together_are_bounded() -> None:
     for _ in range(7):
         for spec in specs:
             harness.write(put(spec.start))
-            assert harness.hub._size_bytes <= 2_000
+            assert harness.hub._topics.size_bytes <= 2_000
+    harness.settle()
     for spec, watcher in zip(specs, watchers, strict=True):
         assert keys(drain(watcher)) == [spec.start] * 7
 
 
-def test_large_revisions_of_other_keys_are_read_a_few_in_a_turn(harness: WatchHubHarness) -> None:
-    """Looking at 300,000 events in one turn of the event loop takes 1.3 s."""
-    for _ in range(9):
-        harness.past.write(*(put(b"other/%d" % number) for number in range(4)))
-    harness.past.write(put(b"mine"))
-    watcher = harness.open(WatchSpec(Kind.PREFIX, b"mine"), start=2)
-    watcher.take()
-    for revision in range(2, 11):
-        assert watcher.is_behind
-        assert watcher.take() is None
-        assert watcher.position == revision
-    assert keys(drain(watcher)) == [b"mine"]
-    assert not watcher.is_behind
+def test_a_watch_with_long_keys_counts_as_several(harness: WatchHubHarness) -> None:
+    long = WatchSpec(Kind.RANGE, bytes(2_048), b"z" * 2_048)
+    watcher = harness.open(long)
+    assert isinstance(harness.hub.open(ALL, None, 1_000, lambda: None), RequestFailure)
+    watcher.close()
+    assert harness.hub.weight == 0
+
+
+def test_a_watch_without_progress_is_not_woken_for_it(harness: WatchHubHarness) -> None:
+    watcher = harness.open(WatchSpec(Kind.KEY, b"k"), progress_ms=None)
+    drain(watcher)
+    for _ in range(20):
+        harness.write(put(b"other"))
+        harness.past.compacted_revision = harness.past.revision - 1
+    harness.tick(1e6)
+    assert (harness.called, drain(watcher)) == ({}, [])
+
+
+def test_resuming_watches_share_one_pass_over_the_history(monkeypatch) -> None:
+    harness, built, indexed = WatchHubHarness(replace(SMALL, watches=100)), [], []
+    event, index = Chunk.event, Chunk.index
+    monkeypatch.setattr(Chunk, "event", lambda *given: built.append(1) or event(*given))
+    monkeypatch.setattr(Chunk, "index", lambda it: indexed.append(index(it)) or indexed[-1])
+    for _ in range(3):
+        harness.past.write(*(put(b"other/%d" % number) for number in range(10_000)))
+    own = [b"own/%d" % number for number in range(100)]
+    harness.past.write(*map(put, own))
+    watchers = [harness.open(WatchSpec(Kind.KEY, key), start=2) for key in own]
+    assert [watchers[0].take() for _ in range(2)] == [Message([], 1, True), None]
+    assert sum(indexed) < 10_000, "one step has indexed a whole large revision"
+    assert [keys(drain(watcher)) for watcher in watchers] == [[key] for key in own]
+    assert (sum(indexed), len(built)) == (30_100, 100)
+
+
+def test_resuming_watches_of_the_same_keys_share_each_change(harness: WatchHubHarness) -> None:
+    for number in range(30):
+        harness.write(put(b"%d" % number))
+    watchers = [harness.open(start=start) for start in (2, 3, 4)]
+    first, *others = ([it for each in drain(w) for it in each.changes] for w in watchers)
+    assert (len(first), others) == (30, [first[1:], first[2:]])
+    assert len(harness.past.scanned) == 10
+    for watcher in watchers:
+        watcher.close()
+    assert harness.hub.pages.size_bytes == 0
+
+
+def test_shared_pages_are_bounded() -> None:
+    harness = WatchHubHarness(replace(SMALL, watch_total_bytes=8_000))
+    for number in range(30):
+        harness.write(put(b"%d" % number))
+    for watcher in [harness.open(start=2) for _ in range(2)]:
+        assert keys(drain(watcher)) == [b"%d" % number for number in range(30)]
+        assert 0 < harness.hub.pages.size_bytes <= 2_000
+
+
+def test_a_past_revision_in_parts_is_read_once(harness: WatchHubHarness) -> None:
+    harness.write(*(put(b"%d" % number) for number in range(100)))
+    assert len(keys(drain(harness.open(start=2)))) == 100
+    assert harness.past.scanned == [1]
+
+
+@pytest.mark.parametrize("cause", ["abandoned", "leaderless"])
+def test_many_watches_end_over_several_iterations(cause) -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=100))
+
+    def slow_handler() -> None:
+        harness.loop.now += 0.001
+
+    for _ in range(100):
+        watcher = harness.hub.open(ALL, None, None, slow_handler)
+        drain(watcher)
+        if cause == "abandoned":
+            watcher.close_soon()
+    harness.tick(4, is_led=cause != "leaderless")
+    assert 90 < len(harness.hub) < 100
+    for _ in range(100):
+        harness.tick(is_led=cause != "leaderless")
+    assert len(harness.hub) == 0
+
+
+def test_a_watch_that_a_change_of_rights_has_not_reached_sends_nothing() -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=1_000))
+    credential = Mock(revocable_login=None)
+    credential.denial.return_value = credential.ends_unix_ms.return_value = None
+    harness.past.access.mode, permit = Mode.ON, Permit(credential, None)
+    watchers = [harness.hub.open(ALL, None, None, lambda: None, permit) for _ in range(1_000)]
+    for watcher in watchers:
+        drain(watcher)
+    harness.write(put(b"allowed"))
+    harness.settle()
+
+    credential.denial.return_value = Mock(refused=Refused(Reason.PERMISSION_DENIED, "no"))
+    harness.past.access.revision += 1
+    harness.write(put(b"secret"))
+
+    assert 500 < len(harness.hub) < 1_000
+    assert (watchers[-1].take(), watchers[-2].take_through(3)) == (None, None)
+    harness.loop.iterate()
+    assert {watcher.ended.reason for watcher in watchers} == {Reason.PERMISSION_DENIED}

@@ -74,7 +74,9 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
                 harness.past = newer
                 harness.hub.replaced()
             case 8 if chance.random() < 0.3:
-                past.compact(chance.randint(past.compacted_revision, past.revision))
+                past.compacted_revision = chance.randint(past.compacted_revision, past.revision)
+            case 9 if owners and chance.random() < 0.2:
+                owners.pop(chance.randrange(len(owners))).watcher.close()
             case _ if owners:
                 chance.choice(owners).take()
     harness.settle()
@@ -89,3 +91,4 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
             wanted = [each for each in wanted if each[0] < end.resume_revision]
             owner.got = [each for each in owner.got if each[0] < end.resume_revision]
         assert owner.got == wanted
+    assert (harness.hub._topics.size_bytes, harness.hub.lag()) == (0, 0)

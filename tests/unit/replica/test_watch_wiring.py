@@ -32,6 +32,7 @@ def test_applied_changes_reach_the_watches(rig) -> None:
     woken = rig.runtime.woken
     assert woken
     rig.tick()
+    rig.runtime.loop.iterate()
     assert taken(watcher) == [(2, b"a", True), (3, b"a", False)]
     assert rig.replica.counters()["watches"] == 1
 
@@ -74,8 +75,10 @@ def test_a_follower_without_a_leader_ends_its_watches(follower) -> None:
     assert watcher.ended is None
     follower.replica.on_following(None, 2, "lost n2")
     follower.tick(2.9)
+    follower.runtime.loop.iterate()
     assert watcher.ended is None
     follower.tick(0.2)
+    follower.runtime.loop.iterate()
     assert watcher.ended is not None
     assert watcher.ended.reason is Reason.NO_QUORUM
 

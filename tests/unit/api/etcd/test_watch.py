@@ -138,7 +138,6 @@ async def test_new_revisions_arrive_one_by_one_unless_many_watches_get_them(
 
 
 async def test_a_refused_watch_leaves_the_stream_open(etcd):
-    limit_hub(etcd, watches=1)
     stream = Stream(etcd)
     await stream.create(key=b"a", watch_id=7)
     for fields, why in (
@@ -146,13 +145,26 @@ async def test_a_refused_watch_leaves_the_stream_open(etcd):
         ({"watch_id": 7}, "mvcc: duplicate watch ID provided on the WatchStream"),
         ({"start_revision": -1}, "etcdserver: mvcc: required revision has been compacted"),
         ({"key": bytes(3000)}, "kvraft: the watched key is longer than the limit of 2048 bytes"),
-        ({"key": b"b"}, "kvraft: too many watches are open on this node (limit 1)"),
     ):
         response = await stream.create(**fields)
         assert (response.watch_id, response.canceled, response.cancel_reason) == (-1, True, why)
     await stream.call.write(WatchRequest())
     await put(etcd, b"a")
     assert keys_of(await stream.settle(), 7) == [b"a"]
+
+
+async def test_a_full_node_fails_the_stream_so_that_its_client_tries_another_node(etcd):
+    limit_hub(etcd, watches=2)
+    served, failing = Stream(etcd), Stream(etcd)
+    for stream in (served, failing):
+        await stream.create(key=b"a")
+    assert await failure(failing.create(key=b"b")) == (
+        "UNAVAILABLE",
+        "etcdserver: too many requests",
+    )
+    await until(lambda: len(etcd.node.watches) == 1)
+    await put(etcd, b"a")
+    assert keys_of(await served.settle()) == [b"a"]
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)

@@ -1,0 +1,130 @@
+"""An index of key ranges that finds the ranges which contain a key."""
+
+from bisect import bisect_left, bisect_right
+from functools import total_ordering
+from itertools import accumulate
+from typing import Any, Final, Generic, TypeVar
+
+T = TypeVar("T")
+
+NODE_ENTRIES: Final = 32
+"""A node of the tree splits when it has more entries. A lookup scans a node only if the node holds
+a match, so this number also bounds the work per match and level.
+"""
+
+
+@total_ordering
+class _Unbounded:
+    """The end of a range without an upper bound, which is above every key."""
+
+    def __gt__(self, other: object) -> bool:
+        return other is not self
+
+
+_UNBOUNDED: Final = _Unbounded()
+_Span = tuple[bytes, Any]
+"""A range's start, and its exclusive end or `_UNBOUNDED`."""
+
+
+class _Node:
+    """Entries in the order of their ranges. An entry is a child node, or in a leaf one range."""
+
+    __slots__ = ("ends", "entries", "is_leaf", "reach", "spans", "starts")
+
+    def __init__(self, *, is_leaf: bool) -> None:
+        self.is_leaf = is_leaf
+        self.entries: list[Any] = []
+        """The child nodes, or for each range of a leaf the list of its items."""
+        self.spans: list[_Span] = []
+        """The first range of each entry."""
+        self.starts: list[bytes] = []
+        self.ends: list[Any] = []
+        """The highest end within each entry."""
+        self.reach: list[Any] = []
+        """The highest end within each entry and the entries before it."""
+
+    def splice(self, first: int, last: int, rows: list[tuple[Any, _Span, Any]]) -> None:
+        """Replace the entries from `first` to before `last` by rows of entry, span and end."""
+        self.entries[first:last] = [row[0] for row in rows]
+        self.spans[first:last] = [row[1] for row in rows]
+        self.starts[first:last] = [row[1][0] for row in rows]
+        self.ends[first:last] = [row[2] for row in rows]
+        self.reach = list(accumulate(self.ends, max))
+
+    def rows(self) -> list[tuple[Any, _Span, Any]]:
+        """Return the rows for this node in its parent: none if it is empty, two if it splits."""
+        nodes = [self] if self.entries else []
+        if len(self.entries) > NODE_ENTRIES:
+            half, upper = len(self.entries) // 2, _Node(is_leaf=self.is_leaf)
+            upper.splice(0, 0, list(zip(self.entries, self.spans, self.ends, strict=True))[half:])
+            self.splice(half, len(self.entries), [])
+            nodes.append(upper)
+        return [(node, node.spans[0], node.reach[-1]) for node in nodes]
+
+
+class RangeIndex(Generic[T]):
+    """An interval tree: a B-tree ordered by start, whose nodes know the highest end below them."""
+
+    def __init__(self) -> None:
+        self._root = _Node(is_leaf=True)
+
+    def __bool__(self) -> bool:
+        return bool(self._root.entries)
+
+    def add(self, start: bytes, end: bytes | None, item: T) -> None:
+        """Add an item for the keys with start <= key < end. An end of None is unbounded."""
+        span = (start, _UNBOUNDED if end is None else end)
+        leaf, path = self._descend(span)
+        at = bisect_left(leaf.spans, span)
+        if leaf.spans[at : at + 1] == [span]:
+            leaf.entries[at].append(item)
+        else:
+            leaf.splice(at, at, [([item], span, span[1])])
+            self._repair(path)
+
+    def remove(self, start: bytes, end: bytes | None, item: T) -> None:
+        """Remove an item that was added with the same range."""
+        span = (start, _UNBOUNDED if end is None else end)
+        leaf, path = self._descend(span)
+        at = bisect_left(leaf.spans, span)
+        leaf.entries[at].remove(item)
+        if not leaf.entries[at]:
+            leaf.splice(at, at + 1, [])
+            self._repair(path)
+
+    def containing(self, key: bytes) -> list[T]:
+        """Return the items whose range contains the key."""
+        found: list[T] = []
+        nodes = [self._root]
+        for node in nodes:
+            at = bisect_right(node.starts, key) - 1
+            while at >= 0 and node.reach[at] > key:
+                if node.ends[at] > key:
+                    if node.is_leaf:
+                        found += node.entries[at]
+                    else:
+                        nodes.append(node.entries[at])
+                at -= 1
+        return found
+
+    def _descend(self, span: _Span) -> tuple[_Node, list[tuple[_Node, int]]]:
+        """Return a range's leaf, and each node above it with the number of the entry followed."""
+        node, path = self._root, []
+        while not node.is_leaf:
+            at = max(bisect_right(node.spans, span) - 1, 0)
+            path.append((node, at))
+            node = node.entries[at]
+        return node, path
+
+    def _repair(self, path: list[tuple[_Node, int]]) -> None:
+        """Pass the change of a leaf up the tree, as far as it has an effect."""
+        for node, at in reversed(path):
+            rows = node.entries[at].rows()
+            if rows == [(node.entries[at], node.spans[at], node.ends[at])]:
+                return
+            node.splice(at, at + 1, rows)
+        if len(rows := self._root.rows()) > 1:
+            self._root = _Node(is_leaf=False)
+            self._root.splice(0, 0, rows)
+        while len(self._root.entries) == 1 and not self._root.is_leaf:
+            self._root = self._root.entries[0]
