@@ -52,6 +52,8 @@ class Sizes:
     overload_callers: tuple[int, ...] = (256, 512, 1_024)
     """Caller counts that are tried in order to find the cluster's peak rate."""
     overload_leases: int = 200
+    mixed_s: float = 20.0
+    mixed_watches: int = 1_000
     checks: int = 20
     """Number of histories of each kind in the checker benchmark."""
     checked_operations: int = 1_000
@@ -106,6 +108,8 @@ QUICK = Sizes(
     overload_s=0.2,
     overload_callers=(256,),
     overload_leases=20,
+    mixed_s=0.6,
+    mixed_watches=20,
     checks=1,
     checked_operations=100,
     checked_keys=2,

@@ -35,7 +35,7 @@ class Priority(IntEnum):
     BULK = 3
     """Long responses, past events for watches, and large JSON conversions."""
     HANDSHAKE = 4
-    """TLS handshakes of clients."""
+    """TLS handshakes, and HTTP requests on connections that have shown no credential yet."""
     STRANGER = 5
     """Callers without a valid credential, when many of them share an address."""
     BACKGROUND = 6
@@ -101,7 +101,7 @@ class Scheduler:
         budget_s: float = BUDGET_S,
     ) -> None:
         """`clock` measures work in seconds. If it stands still, no slice ever ends."""
-        self._clock, self._call_soon, self._call_later = clock, call_soon, call_later
+        self._clock, self._call_soon, self.call_later = clock, call_soon, call_later
         self._budget_s = budget_s
         self._classes = [_Class(SHARES[priority] * budget_s) for priority in Priority]
         self._light = self._classes[Priority.LIGHT]
@@ -294,7 +294,7 @@ class Scheduler:
         if own is self._background and own.steps and own.spent_s > before_s:
             own.is_resting = True
             rest_s = min(own.spent_s - before_s, self._budget_s) * BACKGROUND_REST
-            self._call_later(rest_s, self._end_rest)
+            self.call_later(rest_s, self._end_rest)
 
     def _end_rest(self) -> None:
         self._background.is_resting = False
@@ -306,3 +306,36 @@ class Scheduler:
         own.resumed = 0
         for woken in islice(own.tasks, count):
             woken.set()
+
+
+class Job:
+    """Recurring work that has at most one step in the scheduler's queue."""
+
+    def __init__(self, scheduler: Scheduler, priority: Priority, work: Callable[[], bool]) -> None:
+        """`work` runs for one slice, and returns whether more work is ready."""
+        self._scheduler, self._priority, self._work = scheduler, priority, work
+        self._is_queued = self._is_timed = False
+
+    def wake(self) -> None:
+        """Run the work soon, and again until it is done."""
+        if not self._is_queued:
+            self._is_queued = True
+            self._scheduler.soon(self._priority, self._run)
+
+    def wake_in(self, seconds: float) -> None:
+        """Call `wake` after a delay, unless an earlier delay is still running."""
+        if not self._is_timed:
+            self._is_timed = True
+            self._scheduler.call_later(seconds, self._end_delay)
+
+    def _end_delay(self) -> None:
+        self._is_timed = False
+        self.wake()
+
+    def _run(self) -> None:
+        self._is_queued, has_more = False, True  # an exception must not strand the rest
+        try:
+            has_more = self._work()
+        finally:
+            if has_more:
+                self.wake()

@@ -129,7 +129,7 @@ class Services:
         self.backups = Backups(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
-        self.backlog = BacklogIndex(lambda: node.machine)
+        self.backlog = BacklogIndex(lambda: node.machine, node.scheduler)
         self.sizes = MessageLimits(limits.message_bytes, limits.message_bytes)
         rows = native_methods(
             self.sizes,

@@ -12,17 +12,18 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, cast
 
 from kvraft import platforms
+from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
-from kvraft.net.pacing import shared_pacer
 from kvraft.net.tls import AcceptingContext, Certificates
 from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
+from kvraft.scheduler import Priority, Scheduler
 
 logger = logging.getLogger("kvraft")
 
 BACKLOG: Final = 4_096
 """Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
 BATCH: Final = 32
-"""Maximum number of connections that are accepted, or retired, in one loop iteration."""
+"""Maximum number of connections that are accepted in one loop iteration."""
 UNSENT_BYTES: Final = 256 << 10
 """Maximum amount of unsent data in a socket. Without this limit, the kernel would buffer megabytes
 for each client that is not reading, outside the node's memory budget.
@@ -99,6 +100,7 @@ class ClientListener:
         self,
         use: str,
         connect: Callable[[], asyncio.BaseProtocol],
+        scheduler: Scheduler,
         *,
         limit: int,
         handshake_s: float,
@@ -118,6 +120,7 @@ class ClientListener:
         """
         self._use = use
         self._connect = connect
+        self._scheduler = scheduler
         self._limit = limit
         self._admission = admission
         self._handshake_s = handshake_s
@@ -157,8 +160,12 @@ class ClientListener:
             raise BindError(text) from error
         if self._tls is not None:
             context = partial(self._tls.accepting, self._alpn)
+            queues = (
+                HandshakeQueue(self._scheduler, Priority.HANDSHAKE),
+                HandshakeQueue(self._scheduler, Priority.STRANGER),
+            )
             self._acceptor = TlsAcceptor(
-                context, self._connect, self._handshake_s, shared_pacer(), self._handshake_failed
+                context, self._connect, self._handshake_s, queues, self._handshake_failed
             )
             self._reviewing = asyncio.create_task(self._review(self._tls))
         self._listener = Listener(sockets, self._admit, self._failed, BATCH, self._is_ready)
@@ -256,10 +263,9 @@ class ClientListener:
                 for sock, shown in self._verified.items()
                 if shown.end < now or not shown.authorities <= authorities
             ]
-            for number, sock in enumerate(ended, 1):
+            for sock in ended:  # thousands of clients may share one certificate
+                await self._scheduler.pause(Priority.BACKGROUND)
                 self._retire(sock)
-                if number % BATCH == 0:  # thousands of clients may share one certificate
-                    await asyncio.sleep(0)
 
     def _retire(self, sock: _Socket) -> None:
         shown = self._verified.pop(sock, None)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
-from kvraft.net.pacing import HandshakePacer
+from kvraft.net.handshake_queue import HandshakeQueue
 
 RECORD_BYTES: Final = 16 << 10
 """Maximum plaintext size of a TLS record. A `MemoryBIO` never shrinks, so it is given at most this
@@ -50,7 +50,8 @@ class TlsAcceptor:
     """Creates the protocol of a connection whose handshake has succeeded."""
     handshake_s: float
     """Time allowed for a handshake, excluding the time for which the client waits for the node."""
-    pacer: HandshakePacer
+    queues: tuple[HandshakeQueue, HandshakeQueue]
+    """The waiting handshakes of ordinary clients, and those of crowding strangers."""
     failed: Callable[[str, ssl.SSLError], None]
     """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
@@ -75,7 +76,7 @@ class TlsHandshake(asyncio.BufferedProtocol):
         """Created in the first step, so that silent and queued connections cost little memory."""
         self._left_s = acceptor.handshake_s
         self._timer: asyncio.TimerHandle | None = None
-        """The client's deadline. It is None while the connection is queued in the pacer."""
+        """The client's deadline. It is None while the connection waits in a queue."""
         self._is_answered = False
         self._is_rejected = False
         self._is_at_eof = False
@@ -104,9 +105,7 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._left_s = self._timer.when() - asyncio.get_running_loop().time()
             self._timer.cancel()
             self._timer = None
-            self._acceptor.pacer.add(
-                self._step, is_started=self._is_answered, is_crowding=self._is_crowding()
-            )
+            self._acceptor.queues[self._is_crowding()].add(self._step, is_started=self._is_answered)
 
     def eof_received(self) -> bool:
         """Stay open only if the queued input may hold the end of the handshake, and a request."""
@@ -122,7 +121,8 @@ class TlsHandshake(asyncio.BufferedProtocol):
 
     def _end(self) -> None:
         self._acceptor.handshakes.discard(self)
-        self._acceptor.pacer.discard(self._step)
+        for queue in self._acceptor.queues:
+            queue.discard(self._step)
         if self._timer is not None:
             self._timer.cancel()
 

@@ -12,7 +12,8 @@ import random
 import sys
 import time
 from collections.abc import Callable, Mapping
-from typing import NoReturn, cast
+from functools import partial
+from typing import Any, NoReturn, cast
 
 from kvraft import platforms
 from kvraft.consensus.engine import RaftEngine
@@ -24,7 +25,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
-from kvraft.scheduler import Scheduler
+from kvraft.scheduler import Priority, Scheduler, Step
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 
@@ -53,6 +54,22 @@ def log_event(text: str, *, warning: bool = False) -> None:
     logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
 
 
+class MeasuredEngine:
+    """The engine as the network and the disk call it: their work counts as consensus."""
+
+    def __init__(self, engine: RaftEngine, scheduler: Scheduler) -> None:
+        self._engine, self._run = engine, scheduler.run
+
+    def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
+        self._run(Priority.CONSENSUS, lambda: self._engine.on_message(peer, message, more=more))
+
+    def on_durable(self, sequence: int) -> None:
+        self._run(Priority.CONSENSUS, self._engine.on_durable, sequence)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._engine, name)
+
+
 class Driver:
     """Provides the clock, the timers and the network to the Raft engine and the replica."""
 
@@ -72,7 +89,9 @@ class Driver:
         self.random, self.unix_time = random.random, time.time
         self.event = log_event
         self._loop = loop = asyncio.get_running_loop()
-        self.scheduler = Scheduler(time.monotonic, loop.call_soon, loop.call_later)
+        self.scheduler = Scheduler(
+            time.monotonic, partial(loop.call_soon, self._unless_stopped), loop.call_later
+        )
         self._tick_s = tick_ms / 1000
         self._awake = False
         self._stopped = False
@@ -89,6 +108,7 @@ class Driver:
         self.forget = transport.forget
         self.replica = build_replica(self)
         self.engine = cast("RaftEngine", self.replica.consensus)
+        self.measured_engine = MeasuredEngine(self.engine, self.scheduler)
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
 
@@ -105,10 +125,10 @@ class Driver:
         """Schedule a loop iteration, unless one is already scheduled."""
         if not self._awake:
             self._awake = True
-            self._loop.call_soon(self._iterate)
+            self.scheduler.soon(Priority.CONSENSUS, self._iterate)
 
     def wake_in(self, seconds: float) -> None:
-        self._loop.call_later(seconds, self._iterate)
+        self._loop.call_later(seconds, self.scheduler.run, Priority.CONSENSUS, self._iterate)
 
     def fatal(self, reason: str) -> NoReturn:
         """Exit the process immediately, so that no pending message is sent.
@@ -149,6 +169,10 @@ class Driver:
 
     # -- loop iterations
 
+    def _unless_stopped(self, step: Step) -> None:
+        if not self._stopped:
+            step()
+
     def _iterate(self) -> None:
         self._awake = False
         if not self._stopped:
@@ -156,7 +180,9 @@ class Driver:
 
     def _tick(self) -> None:
         if not self._stopped:
-            self._transport.corked(self._or_exit, self._poll)
+            self.scheduler.run(
+                Priority.CONSENSUS, self._transport.corked, self._or_exit, self._poll
+            )
             self._loop.call_later(self._tick_s, self._tick)
 
     def _or_exit(self, part: Callable[[], None]) -> None:

@@ -57,7 +57,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
-from kvraft.scheduler import Scheduler
+from kvraft.scheduler import Priority, Scheduler
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 logger = logging.getLogger("kvraft")
@@ -222,7 +222,7 @@ class InMemoryEnvironment:
     def wake(self) -> None:
         if not self._awake:
             self._awake = True
-            self._loop.call_soon(self.iterate)
+            self.scheduler.soon(Priority.CONSENSUS, self.iterate)
 
     def wake_in(self, seconds: float) -> None:
         self._loop.call_later(seconds, self.wake)

@@ -224,7 +224,7 @@ class Server:
             )
         if config.peer_listen is None:
             return ALONE
-        await self._transport.start(self._engine)
+        await self._transport.start(self._driver.measured_engine)
         host, address = config.peer_listen.host, self._transport.address
         if is_loopback_by_name(host, address.host):
             self._warn(Code.PEER_PORT_LOOPBACK.of(host=host, address=address.host))
@@ -341,7 +341,7 @@ class Server:
         self._writer = LogWriter(
             self._disk.wal,
             loop.call_soon_threadsafe,
-            lambda sequence: self._engine.on_durable(sequence),  # noqa: PLW0108 - built below
+            lambda sequence: self._driver.measured_engine.on_durable(sequence),  # noqa: PLW0108
             lambda error: self._driver.fatal(str(error)),
             lambda seconds: self._replica.timings.on_written(seconds),  # noqa: PLW0108
         )

@@ -98,7 +98,7 @@ from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.watches import Alarm, WatchHub
-from kvraft.scheduler import Scheduler
+from kvraft.scheduler import Job, Priority, Scheduler
 
 # -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
 #
@@ -281,14 +281,10 @@ class Replica:
         """Whether a request has passed the quorum check since the last tick. The check runs only
         once per tick, and consensus repeats it for each proposal and read barrier.
         """
-        self._slice_at = 0.0
         self.consensus = consensus = build_consensus(self)
         self.serving = Serving(consensus, lambda: self.machine, requires_access=requires_access)
         self._confirmations = Confirmations(consensus, name, requires_access=requires_access)
-        self._build_parts()
-
-    def _build_parts(self) -> None:
-        consensus, limits, environment = self.consensus, self._limits, self._environment
+        limits = self._limits
         self.admission = Admission(self._request_limits, limits)
         self.watches = WatchHub(environment, limits, lambda: self.machine, self.unix_ms)
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit, self.unix_ms)
@@ -312,6 +308,13 @@ class Replica:
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
+        scheduler, should_yield = self.scheduler, self.scheduler.should_yield
+        self._snapshotting = Job(
+            scheduler,
+            Priority.BACKGROUND,
+            lambda: self._snapshotter.step(self.machine, should_yield),
+        )
+        self._hashing = Job(scheduler, Priority.BACKGROUND, lambda: self._hashes.step(should_yield))
         self.reports = Reports(consensus, self.name)
         self._expiring: tuple[Expiring, ...] = (
             self._batcher,
@@ -603,23 +606,10 @@ class Replica:
         is_led = self.leader is not None
         self.watches.tick(now, is_led=is_led)
         self.locks.tick(now, is_led=is_led)
-        if now >= self._slice_at and (self._hashes.hashing or not self._snapshotter.is_idle):
-            self._slice(now)
-
-    def _slice(self, now: float) -> None:
-        """Work on a snapshot or state hash for about 1 ms, then pause so that requests can run.
-
-        Without the pause, a write would wait 1 ms in each of the roughly ten loop iterations that
-        it needs to complete.
-        """
-        more = self._snapshotter.step(self.machine)
+        if not self._snapshotter.is_idle:
+            self._snapshotting.wake()
         if self._hashes.hashing:
-            more = self._hashes.step(self.now) or more
-        if more:
-            end = self.now()
-            pause_s = (end - now) * self._limits.slice_pause
-            self._slice_at = end + pause_s
-            self._environment.wake_in(pause_s)
+            self._hashing.wake()
 
     def expire(self) -> None:
         """Fail the requests whose deadline has passed. Called at each timer tick."""

@@ -85,7 +85,7 @@ class Snapshotter:
         self.is_idle = False
         self._asked[:0] = [asker for asker in askers if asker.waits]
 
-    def step(self, machine: StateMachine) -> bool:
+    def step(self, machine: StateMachine, should_yield: Callable[[], bool]) -> bool:
         """Work on the snapshot for one time slice, and return whether more work is ready."""
         if self._frozen is None:
             if self._sink is not None:  # the previous snapshot is not durable yet
@@ -96,7 +96,7 @@ class Snapshotter:
                 self.is_idle = True
                 return False
             self._begin(machine)
-        return self._encode()
+        return self._encode(should_yield)
 
     def _begin(self, machine: StateMachine) -> None:
         self._index, self._sink = self._consensus.begin_snapshot()
@@ -105,12 +105,11 @@ class Snapshotter:
         self._serving, self._asked = self._asked, []
         self._log_bytes = 0
 
-    def _encode(self) -> bool:
+    def _encode(self, should_yield: Callable[[], bool]) -> bool:
         blocks, sink = self._blocks, self._sink
         assert blocks is not None, "a snapshot in progress has its encoder"
         assert sink is not None, "a snapshot in progress has its file"
         start = self._now()
-        end = start + self._limits.snapshot_slice_ms / 1000
         while sink.backlog_bytes() < self._limits.snapshot_backlog_bytes:
             block = next(blocks, None)
             if block is None:
@@ -118,7 +117,7 @@ class Snapshotter:
                 return False
             if block:  # the encoder yields empty blocks so that the time can be checked
                 sink.write(block)
-            if self._now() >= end:
+            if should_yield():
                 self.longest_slice_ms = max(self.longest_slice_ms, (self._now() - start) * 1000)
                 return True
         return False
@@ -231,12 +230,14 @@ class Hashes:
             one.frozen.release()
             self._report(HashReport(one.nonce, one.index, revision, ""))
 
-    def step(self, now: Callable[[], float]) -> bool:
+    def step(self, should_yield: Callable[[], bool]) -> bool:
         """Hash the state for one time slice, and return whether more work is ready."""
-        hashing, end = self.hashing[0], now() + self._limits.snapshot_slice_ms / 1000
+        if not self.hashing:
+            return False
+        hashing = self.hashing[0]
         digest = next(hashing.steps)
         while digest is None:
-            if now() >= end:
+            if should_yield():
                 return True
             digest = next(hashing.steps)
         self.hashing.pop(0)

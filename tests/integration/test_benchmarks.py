@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,9 +17,9 @@ from benchmarks.peers.etcd import EtcdClient
 from benchmarks.releases import LAST_RELEASE, is_in_clone
 from benchmarks.report import Row, spread
 from kvraft.cli.admin import local_cluster
-from kvraft_client import AsyncClient, KvraftError
+from kvraft_client import AsyncClient
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
 GO_FIGURES = (
@@ -35,6 +35,11 @@ CLIENTV3_FIGURES = {
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},
     "failover": {"failover, kill -9 of the leader", "failover, SIGSTOP of the leader"},
+    "mixed": {
+        "longest loop iteration, mixed load, leader",
+        "longest loop iteration, mixed load, followers",
+        "terms, mixed load",
+    },
     "outage": {
         "restart of all nodes to serving, 8 clients",
         *(
@@ -113,14 +118,8 @@ FIGURES = {
 
 
 def measured(part, file):
-    """Run a part; again where the machine halted: a leader can be lost, or nothing be done."""
-    for is_last in False, False, False, False, True:
-        with suppress(() if is_last else KvraftError):
-            if main([part, "--quick", "--json", str(file)]) == 0:
-                written = json.loads(file.read_text())
-                if is_last or all(row["spread"]["low"] > 0 for row in written["rows"]):
-                    return written
-    pytest.fail(f"{part} cannot be measured")
+    assert main([part, "--quick", "--json", str(file)]) == 0
+    return json.loads(file.read_text())
 
 
 @pytest.mark.parametrize("part", PARTS)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import trustme
 from raw_http2 import RawClient
+from scheduling import loop_scheduler
 from scripted_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
@@ -17,6 +18,7 @@ from kvraft.core.commands import Put
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.server import HttpServer
 from kvraft.net.tls import Certificates, TlsFiles
+from kvraft.scheduler import BUDGET_S
 
 MEGABYTE = 1_000_000
 
@@ -44,9 +46,10 @@ def credentials(folder):
 class FrontendNode(logging.Handler):
     """Serves gRPC and HTTP on one port, and collects the errors of the log and the event loop."""
 
-    def __init__(self, limits, tls):
+    def __init__(self, limits, tls, budget_s=BUDGET_S):
         super().__init__(logging.ERROR)
         self.node = ScriptedNode()
+        self.node.scheduler = loop_scheduler(budget_s=budget_s)
         self.node.form()
         self.services = Services(self.node, limits=limits)
         self.budget = self.services.buffers
@@ -99,9 +102,9 @@ class FrontendNode(logging.Handler):
 
 
 @asynccontextmanager
-async def serving(tls=None, **limits):
+async def serving(tls=None, budget_s=BUDGET_S, **limits):
     steady()
-    served = FrontendNode(replace(LIGHT, **limits), tls)
+    served = FrontendNode(replace(LIGHT, **limits), tls, budget_s)
     logging.getLogger().addHandler(served)
     await served.server.start()
     try:

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from scheduling import ManualLoop, loop_scheduler
 
-from kvraft.scheduler import BUDGET_S, FEW_TASKS, SHARES, Priority
+from kvraft.scheduler import BUDGET_S, FEW_TASKS, SHARES, Job, Priority
 
 MS = 0.001
 LIMITED = [each for each in Priority if each is not Priority.CONSENSUS]
@@ -139,6 +139,23 @@ def test_the_wait_of_each_step_is_counted() -> None:
     loop.iterate()
 
     assert loop.scheduler.usage()[Priority.HEAVY] == pytest.approx((2 * MS, 11 * MS, 2))
+
+
+def test_a_job_is_queued_once_and_runs_until_it_is_done_even_after_an_exception() -> None:
+    loop, left = ManualLoop(), [1, 0, 1]
+    job = Job(loop.scheduler, Priority.BULK, lambda: 1 / left.pop() > 0 and bool(left))
+    for _ in range(2):
+        job.wake_in(1.0)
+    assert len(loop.timers) == 1
+    job.wake()
+    loop.fire_timers()
+
+    loop.iterate()
+    with pytest.raises(ZeroDivisionError):
+        loop.iterate()
+    loop.iterate()
+
+    assert (left, loop.ready) == ([], [])
 
 
 class Tasks:

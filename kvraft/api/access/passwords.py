@@ -108,6 +108,8 @@ class _Attempt(NamedTuple):
 class _Job(NamedTuple):
     password: bytes
     salt: bytes
+    digest: bytes
+    """The digest of the correct password's token; empty for a new password."""
     rank: Callable[[], float]
     token: "asyncio.Future[bytes]"
 
@@ -122,20 +124,14 @@ class _Hasher:
         self._task: asyncio.Task[None] | None = None
 
     def derive(
-        self, password: bytes, salt: bytes, rank: Callable[[], float] = lambda: -inf
+        self, password: bytes, stored: Password, rank: Callable[[], float] = lambda: -inf
     ) -> _Job:
-        job = _Job(password, salt, rank, asyncio.get_running_loop().create_future())
+        token = asyncio.get_running_loop().create_future()
+        job = _Job(password, stored.salt, stored.digest, rank, token)
         self._jobs[job] = None
         job.token.add_done_callback(lambda _: self._jobs.pop(job, None))
         self._task = self._task or asyncio.create_task(self._run())
         return job
-
-    def share(self, password: bytes, salt: bytes, token: bytes) -> None:
-        """Complete the waiting jobs for a password that has turned out to be correct."""
-        for job in self._jobs:
-            is_same = job.salt == salt and hmac.compare_digest(job.password, password)
-            if is_same and not job.token.done():
-                job.token.set_result(token)
 
     def abandon(self, job: _Job) -> None:
         """Fail a job soon, unless its hash has begun by then."""
@@ -152,9 +148,20 @@ class _Hasher:
         while self._jobs:
             job = min(self._jobs, key=lambda each: each.rank())
             del self._jobs[job]
-            await _fulfil(job.token, partial(self._hash, job))
-            await asyncio.sleep(0)  # the job's owner may `share` the result
+            await _fulfil(job.token, partial(self._hash_and_share, job))
         self._task = None
+
+    async def _hash_and_share(self, job: _Job) -> bytes:
+        """Hash a password. If it is correct, complete the waiting jobs for the same password."""
+        token = await self._hash(job)
+        if hmac.compare_digest(token_digest(token), job.digest):
+            for other in self._jobs:
+                is_same = other.salt == job.salt and hmac.compare_digest(
+                    other.password, job.password
+                )
+                if is_same and not other.token.done():
+                    other.token.set_result(token)
+        return token
 
     async def _hash(self, job: _Job) -> bytes:
         loop = asyncio.get_running_loop()
@@ -187,7 +194,7 @@ class Passwords:
         given, salt = password.encode(), self._new_salt()
         if not 0 < len(given) <= PASSWORD_BYTES:
             raise invalid(f"password: must have 1 to {PASSWORD_BYTES} bytes")
-        token = await self._hasher.derive(given, salt).token
+        token = await self._hasher.derive(given, Password(salt, b"")).token
         _remember(self._tokens, self._fingerprint(given, salt), token)
         return Password(salt, token_digest(token))
 
@@ -252,8 +259,6 @@ class Passwords:
             await sleep(DELAYS_S[-1])
             raise
         if hmac.compare_digest(token_digest(token), stored.digest):
-            if fingerprint not in self._tokens:
-                self._hasher.share(password, stored.salt, token)
             _remember(self._tokens, fingerprint, token)
             _remember(self._regulars, (source, name), None)
             self._count_unproven(source, -1)
@@ -266,7 +271,7 @@ class Passwords:
     async def _derive(self, attempt: _Attempt) -> bytes:
         """Hash a login's password. Raise CallError if the login is abandoned for too long."""
         rank = partial(self._rank, attempt)
-        job = self._hasher.derive(attempt.password, attempt.stored.salt, rank)
+        job = self._hasher.derive(attempt.password, attempt.stored, rank)
         attempt.token.add_done_callback(lambda _: self._hasher.abandon(job))
         return await job.token
 

@@ -144,10 +144,6 @@ class ServiceLimits:
     """Maximum size of a gRPC call's metadata. A node closes a connection that exceeds the limit."""
     stream_window_bytes: int = 1 << 20
     """Amount of data that a gRPC client may send on a stream while the node is not reading it."""
-    frontend_slice_ms: float = 20.0
-    """Maximum time per event loop iteration for each of three jobs: parsing gRPC requests, running
-    handlers, and sending responses. The remaining work waits, so that heartbeats are not delayed.
-    """
     keepalive_ms: int = 10_000
     """A node pings a gRPC connection after it has been idle for this long."""
     keepalive_timeout_ms: int = 7_000

@@ -25,6 +25,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Outcome, Reason
+from kvraft.scheduler import Job, Priority
 
 MODEST_CLAIMS: Final = 4
 """Addresses with up to this many connections or calls count as equal, and give way last."""
@@ -36,8 +37,6 @@ REMEMBERED_SOURCES: Final = 4_096
 """Maximum number of addresses whose evictions an allowance remembers."""
 REVIEW_S: Final = 1.0
 """Interval at which the node judges all claims again, and writes evictions to the audit log."""
-REVIEWED_AT_ONCE: Final = 2_000
-"""Number of claims that are judged in one event loop iteration (about 1 ms)."""
 AUDITED_SOURCES: Final = 10
 """Maximum number of addresses with an audit line of their own in one review."""
 
@@ -229,7 +228,8 @@ class Strangers:
         self.connections: dict[int, Claim] = {}
         """The claims of the open connections, by file descriptor."""
         self._evicted: Counter[tuple[str, str]] = Counter()
-        self._is_reviewing = False
+        self._reviewing = Job(gateway.scheduler, Priority.BACKGROUND, self._review)
+        self._unreviewed: list[Claim] = []
 
     @property
     def are_refused(self) -> bool:
@@ -277,9 +277,7 @@ class Strangers:
     def track(self, claim: Claim) -> None:
         """Review a new claim regularly."""
         self.claims.add(claim)
-        if not self._is_reviewing:
-            self._is_reviewing = True
-            asyncio.get_running_loop().call_later(REVIEW_S, self._start_review)
+        self._reviewing.wake_in(REVIEW_S)
 
     def _allow(self, resource: str, limit: int, modest: int) -> Allowance:
         self.allowances[resource] = allowance = Allowance(resource, limit, modest, self._on_evicted)
@@ -288,21 +286,19 @@ class Strangers:
     def _on_evicted(self, resource: str, source: str) -> None:
         self._evicted[resource, source] += 1
 
-    def _start_review(self) -> None:
-        self._audit()
-        is_needed = self.are_refused or any(each.used for each in self.allowances.values())
-        self._review(list(self.claims) if is_needed else [])
-
-    def _review(self, claims: list[Claim]) -> None:
-        includes, loop = cache(self.includes), asyncio.get_running_loop()
-        for _ in range(min(len(claims), REVIEWED_AT_ONCE)):
+    def _review(self) -> bool:
+        claims, includes = self._unreviewed, cache(self.includes)
+        if not claims:
+            self._audit()
+            if self.are_refused or any(each.used for each in self.allowances.values()):
+                claims += self.claims
+        while claims:
             claims.pop().review(includes)
-        if claims:
-            loop.call_soon(self._review, claims)
-        elif self.claims or self._evicted:
-            loop.call_later(REVIEW_S, self._start_review)
-        else:
-            self._is_reviewing = False
+            if claims and self._gateway.scheduler.should_yield():
+                return True
+        if self.claims or self._evicted:
+            self._reviewing.wake_in(REVIEW_S)
+        return False
 
     def _audit(self) -> None:
         """Summarize the evictions, so that a flood cannot displace other lines of the audit log."""

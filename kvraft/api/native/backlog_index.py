@@ -9,7 +9,7 @@ import asyncio
 import json
 import re
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
@@ -17,18 +17,16 @@ from sortedcontainers import SortedDict, SortedSet
 
 from kvraft.core.commands import Fence
 from kvraft.core.machine import StateMachine
+from kvraft.scheduler import Job, Priority, Scheduler
 
 STEP_KEYS: Final = 1_000
-"""Number of key names, of events and of running runs that one step examines."""
-STEP_PAUSE_S: Final = 0.005
-"""Pause between two steps while the index is not current."""
-IDLE_PAUSE_S: Final = 1.0
+"""Number of key names, of events and of running runs that are fetched at once."""
+POLL_S: Final = 1.0
+"""Interval at which a current index looks for new changes."""
 
 # -- The client's layouts
 
 RUNS: Final = b"kvraft/once/"
-RESOLVED: Final = (b'{"state": "done"', b'{"state": "again"')
-"""The beginnings of nearly all records. Such a record is not parsed, because it may be large."""
 UNFINISHED_MAX_BYTES: Final = 64 << 10
 """An unfinished run has no result yet, so a larger value is not the record of one."""
 RELEVANT: Final = re.compile(b"/(?:once|dead|errors)/")
@@ -47,7 +45,7 @@ class Run(NamedTuple):
 def run_at(machine: StateMachine, key: bytes) -> Run | None:
     """Return the run whose record has this key, unless the record is absent, foreign or final."""
     entry = machine.get(key)
-    if entry is None or entry.value.startswith(RESOLVED) or len(entry.value) > UNFINISHED_MAX_BYTES:
+    if entry is None or len(entry.value) > UNFINISHED_MAX_BYTES:
         return None
     try:
         record = json.loads(entry.value.decode())
@@ -78,7 +76,7 @@ class BacklogCounts(NamedTuple):
 
 
 class BacklogIndex:
-    def __init__(self, machine: Callable[[], StateMachine]) -> None:
+    def __init__(self, machine: Callable[[], StateMachine], scheduler: Scheduler) -> None:
         """`machine` returns the current state, which changes when a snapshot is installed."""
         self._machine = machine
         self.runs = SortedDict()
@@ -91,13 +89,15 @@ class BacklogIndex:
         """The revision up to which the history has been followed."""
         self._unread: bytes | None = b""
         """The first key whose name has not been read yet; None if all have been."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._scheduler, self._job = scheduler, Job(scheduler, Priority.BACKGROUND, self._step)
+        self._updating = self._update()
         self._is_stopped = False
         self._stepped = asyncio.Event()
 
     def counts(self) -> BacklogCounts | None:
         """Take one step, and return the counts unless the index is still being built."""
-        self._tick()
+        if self._scheduler.run(Priority.LIGHT, self._step):
+            self._job.wake()
         if self._unread is not None:
             return None
         return BacklogCounts(self._states["failed"], self._states["crashed"], len(self.letters))
@@ -105,45 +105,51 @@ class BacklogIndex:
     async def catch_up(self) -> None:
         """Wait until the index has reached the node's present revision."""
         revision = self._machine().revision
-        self._tick()
+        self._job.wake()
         while (self._unread is not None or self._revision < revision) and not self._is_stopped:
             await self._stepped.wait()
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._tick()
+        self._stepped.set()
 
-    def _tick(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if not self._is_stopped:
-            pause_s = IDLE_PAUSE_S if self.step() else STEP_PAUSE_S
-            self._timer = asyncio.get_running_loop().call_later(pause_s, self._tick)
+    def _step(self) -> bool:
+        """Work for one slice, and return whether the index is still behind."""
+        if self._is_stopped:
+            return False
+        while (is_behind := next(self._updating)) and not self._scheduler.should_yield():
+            pass
+        self._job.wake_in(POLL_S)
         self._stepped.set()
         self._stepped.clear()
+        return is_behind
 
-    def step(self) -> bool:
-        """Do a bounded amount of work, and return whether the index is current."""
-        machine = self._machine()
-        if self._revision < machine.compacted_revision:  # the missed changes are unknown
-            self._revision, self._unread = machine.revision, b""
-            for collection in (self.runs, self.letters, self._states, self._running):
-                collection.clear()
-        if self._revision < machine.revision:
-            changed, self._revision = machine.changed_keys(self._revision, STEP_KEYS)
-            self._examine(machine, changed)
-        if self._unread is not None:
-            keys = machine.key_names(self._unread, STEP_KEYS)
-            self._unread = keys[-1] + b"\0" if len(keys) == STEP_KEYS else None
-            self._examine(machine, keys)
-        for key, fence in list(islice(self._running.items(), STEP_KEYS)):
-            self._running.move_to_end(key)
-            if not machine.holds(fence.lock, fence.token):  # losing a lock changes no key
-                self._note_run(machine, key)
-        return self._unread is None and self._revision == machine.revision
+    def _update(self) -> Iterator[bool]:
+        """Yield True after each bounded piece of work, and False whenever the index is current."""
+        while True:
+            machine = self._machine()
+            if self._revision < machine.compacted_revision:  # the missed changes are unknown
+                self._revision, self._unread = machine.revision, b""
+                for collection in (self.runs, self.letters, self._states, self._running):
+                    collection.clear()
+            if self._revision < machine.revision:
+                changed, revision = machine.changed_keys(self._revision, STEP_KEYS)
+                yield from self._examine(changed)
+                self._revision = revision
+            if self._unread is not None:
+                keys = self._machine().key_names(self._unread, STEP_KEYS)
+                yield from self._examine(keys)
+                self._unread = keys[-1] + b"\0" if len(keys) == STEP_KEYS else None
+            machine = self._machine()
+            for key, fence in list(islice(self._running.items(), STEP_KEYS)):
+                self._running.move_to_end(key)
+                if not machine.holds(fence.lock, fence.token):  # losing a lock changes no key
+                    self._note_run(machine, key)
+            yield self._unread is not None or self._revision != machine.revision
 
-    def _examine(self, machine: StateMachine, keys: Iterable[bytes]) -> None:
-        for key in set(filter(RELEVANT.search, keys)):
+    def _examine(self, keys: Iterable[bytes]) -> Iterator[bool]:
+        for key in dict.fromkeys(filter(RELEVANT.search, keys)):
+            machine = self._machine()
             if key.startswith(RUNS):
                 self._note_run(machine, key)
             elif (error := ERROR.fullmatch(key)) is None:
@@ -152,6 +158,7 @@ class BacklogIndex:
                 item = b"%b/dead/%b/" % error.groups()
                 for dead in machine.key_names(item, 1):
                     self._note_letter(machine, dead)
+            yield True
 
     def _note_run(self, machine: StateMachine, key: bytes) -> None:
         self._running.pop(key, None)

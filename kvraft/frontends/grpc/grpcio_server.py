@@ -134,19 +134,19 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
     """Adapt a method to grpcio: build the request context, and turn errors into a status."""
     codec = _Codec(method)
     decode = codec.decode_each if method.streams_requests else codec.decode
-    encode, strangers = codec.encode, services.strangers
+    encode, strangers, pace = codec.encode, services.strangers, services.gateway.scheduler.pace
 
     async def answer(
         request: Any, context: RequestContext, rpc: grpc.aio.ServicerContext[Any, Any]
     ) -> Any:
         if not method.streams_responses:
-            response = await method.handler(request, context)
+            response = await pace(method.handler(request, context))
             if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:
                 return await asyncio.to_thread(encode, response)  # joining releases the GIL
             return encode(response)
         if context.cluster is not None:
             await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
-        return await method.handler(request, context, lambda each: rpc.write(encode(each)))
+        return await pace(method.handler(request, context, lambda each: rpc.write(encode(each))))
 
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:

@@ -3,7 +3,6 @@
 The servicer of grpcio-reflection is not used, because it would load grpcio into every node.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final
 
@@ -29,20 +28,16 @@ class ReflectionService:
         self._services = sorted((*services, REFLECTION.full_name))
         self._pool: Any = Default()
         self._error_info = _error_info_file()
-        self._turns = asyncio.Lock()
-        """Makes the streams take turns, one request per event loop iteration."""
 
     async def serve(
         self, requests: AsyncIterator[Any], _context: RequestContext, send: Send[Any]
     ) -> None:
         async for request in requests:
             response = reflection_pb2.ServerReflectionResponse(original_request=decoded(request))
-            async with self._turns:
-                try:
-                    self._answer(request, response)
-                except KeyError:
-                    _fail(response, StatusCode.NOT_FOUND, "not found")
-                await asyncio.sleep(0)
+            try:
+                self._answer(request, response)
+            except KeyError:
+                _fail(response, StatusCode.NOT_FOUND, "not found")
             del request  # an idle stream must not keep its last message
             await send(response)
             del response

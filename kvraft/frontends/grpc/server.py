@@ -35,6 +35,7 @@ class Nghttp2Server:
         self.listener = ClientListener(
             "clients",
             self._switch.connection,
+            services.gateway.scheduler,
             limit=services.limits.connections,
             handshake_s=handshake_s,
             tls=tls,

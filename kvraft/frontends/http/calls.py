@@ -22,6 +22,7 @@ from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response
+from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
 from kvraft.v1 import kv_pb2, session_pb2
 
@@ -240,6 +241,7 @@ class Rpcs:
 
     def __init__(self, services: Services) -> None:
         self._gateway, self._methods = services.gateway, services.methods
+        self.scheduler = services.gateway.scheduler
 
     def context(
         self, request: Request, seconds: float | None = None, method: str = ""
@@ -273,17 +275,16 @@ class Rpcs:
             raise invalid(f"streaming method {name} requires gRPC; for watches, use GET /v1/watch")
         try:
             body = request.body or b"{}"
-            given = await converted(len(body), lambda: _parsed(method.request(), body))
+            given = await parsed(len(body), lambda: _parsed(method.request(), body))
         except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
             raise invalid(f"the body is not valid JSON for this method: {error}") from None
         _identify(request, given)
         handle = partial(_last_response, method) if method.streams_responses else method.handler
         response = await handle(given, self.context(request, seconds, method.name))
-        text = await converted(
-            response.ByteSize(),
-            lambda: json_format.MessageToJson(response, indent=None, ensure_ascii=False),
-        )
-        return Response(200, [("Content-Type", JSON_TYPE)], f"{text}\n".encode())
+        pieces, hold = protobuf_pieces(response), request.connection.hold
+        blocks = await blocks_of(self.scheduler, pieces, response.ByteSize(), hold)
+        hold(0)
+        return Response(200, [("Content-Type", JSON_TYPE)], b"".join((*blocks, b"\n")))
 
 
 async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
@@ -304,14 +305,12 @@ async def _last_response(method: Method, request: Message, context: RequestConte
 
 
 LARGE_BYTES: Final = 64 << 10
-"""Messages above this size are converted to or from JSON on a worker thread. Converting a page of
-10,000 keys takes 0.1 s, which would block the event loop and delay Raft messages.
-"""
+"""A JSON body or response above this size is not converted in the time of light clients."""
 
 
-async def converted(size: int, convert: Callable[[], T]) -> T:
-    """Run a JSON conversion, on a worker thread if the message is large."""
-    return await asyncio.to_thread(convert) if size > LARGE_BYTES else convert()
+async def parsed(size: int, parse: Callable[[], T]) -> T:
+    """Parse a request body. A large one needs a thread, because JSON parsers cannot pause."""
+    return await asyncio.to_thread(parse) if size > LARGE_BYTES else parse()
 
 
 def _parsed(request: Message, body: bytes) -> Message:

@@ -7,12 +7,12 @@ request's task is cancelled, but a command that was already submitted may still 
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from email.utils import formatdate
-from functools import cache
+from functools import cache, partial
 from http import HTTPStatus
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import h11
 
@@ -20,7 +20,7 @@ from kvraft.api.common.context import Credential
 from kvraft.api.execution.strangers import Claim
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import TOKEN_KEYS, certificate_of, token_credential
-from kvraft.net.pacing import shared_pacer
+from kvraft.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
 
@@ -102,7 +102,7 @@ _TOKEN_HEADERS = frozenset(
     f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
 )
 
-Answer = Callable[[Request], Awaitable[Response | None]]
+Answer = Callable[[Request], Coroutine[Any, Any, Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
 DeniedRequest = Callable[[int, str, str], Response]
 """Builds the error response to malformed HTTP from a status, an explanation and any target."""
@@ -118,12 +118,11 @@ class Connection(asyncio.Protocol):
         services: Services,
     ) -> None:
         self._budget, self._strangers = services.buffers, services.strangers
+        self._scheduler = services.gateway.scheduler
         self._call: Claim | None = None
         """The claim of the current request. The connection's claim follows its latest request."""
         self._input_bytes = 0
         """Size of the input that has arrived since the connection was last idle."""
-        self._resumes = False
-        """Whether reading is paused only because the connection waits for its turn."""
         self._served_bytes = 0
         """Size of the current request's body, and of the input that has followed it."""
         self._held_bytes = 0
@@ -162,7 +161,6 @@ class Connection(asyncio.Protocol):
         self._held_bytes = 0
         self._budget.record(self, 0)
         self._end_call()
-        shared_pacer().discard(self._take_turn)
         self._end_after(None)
         self._room.set()
         if self._task is not None:
@@ -245,19 +243,21 @@ class Connection(asyncio.Protocol):
     # -- reading
 
     def _read_in_turn(self) -> None:
-        """Parse the input. Strangers take turns, so that they cannot block the event loop."""
-        if self._claim.is_stranger:
-            self._resumes = self._transport.is_reading()
-            self._transport.pause_reading()
-            is_crowding = self._claim.is_crowding()
-            shared_pacer().add(self._take_turn, is_started=False, is_crowding=is_crowding)
+        """Parse the input when there is time. Strangers never use the time of users."""
+        claim, priority = self._claim, Priority.LIGHT
+        if claim.is_stranger:
+            priority = Priority.STRANGER if claim.is_crowding() else Priority.HANDSHAKE
+        if priority is Priority.LIGHT and self._scheduler.has_time():
+            self._scheduler.run(priority, self._read)
         else:
-            self._read()
+            step = partial(self._take_turn, was_reading=self._transport.is_reading())
+            self._scheduler.soon(priority, step)
+            self._transport.pause_reading()
         self._charge()
 
-    def _take_turn(self) -> None:
+    def _take_turn(self, *, was_reading: bool) -> None:
         if not self._transport.is_closing():
-            if self._resumes:
+            if was_reading:
                 self._transport.resume_reading()
             self._read()
             self._charge()
@@ -385,7 +385,7 @@ class Connection(asyncio.Protocol):
 
     async def _respond(self, request: Request) -> None:
         try:
-            response = await self._answer(request)
+            response = await self._scheduler.pace(self._answer(request))
             if response is None:
                 self.send(h11.EndOfMessage())
             else:

@@ -1,12 +1,10 @@
 """etcd's JSON gateway: the methods of the etcd API under /v3, and /version and /health."""
 
-import asyncio
 import re
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from time import perf_counter
 from typing import Any, Final
 from urllib.parse import parse_qs
 
@@ -28,14 +26,16 @@ from kvraft.frontends.http.calls import (
     SAFE,
     HttpError,
     Query,
-    converted,
     of_cluster,
+    parsed,
     require_method,
     to_json,
 )
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
+from kvraft.frontends.http.json_steps import BLOCK_BYTES, blocks_of
 from kvraft.frontends.metadata import context_of
+from kvraft.scheduler import Priority, Scheduler
 from kvraft.v1 import error_pb2
 
 VERSION_PATH: Final = "/version"
@@ -109,41 +109,24 @@ def _timeout(request: Request) -> float | None:
 
 async def _next(requests: Requests) -> Message:
     try:
-        return await converted(requests.left, requests.read)
+        return await parsed(requests.left, requests.read)
     except JsonError as error:
         raise _invalid(str(error)) from None
 
 
-async def _all(first: Message | None, requests: Requests) -> AsyncIterator[Message]:
+async def _all(
+    first: Message | None, requests: Requests, scheduler: Scheduler
+) -> AsyncIterator[Message]:
     """Yield the requests of a stream. As in etcd, a malformed request ends the input."""
     if first is not None:
         yield first
     with suppress(JsonError):
         while requests.left:
-            await asyncio.sleep(0)  # a body can hold a million requests
-            yield await converted(requests.left, requests.read)
+            await scheduler.pause(Priority.HEAVY)  # a body can hold a million requests
+            yield await parsed(requests.left, requests.read)
 
 
 # -- The gateway
-
-
-SMALL_BYTES: Final = 4 << 10
-"""A response up to this size is converted to JSON at once."""
-SLICE_S: Final = 0.005
-"""Time per event loop iteration for converting larger responses, across all connections."""
-BLOCK_BYTES: Final = 256 << 10
-"""A slice of a conversion also ends when it has produced this much text."""
-
-
-def _slice(text: Iterator[bytes]) -> bytes | None:
-    """Continue a conversion for one time slice, and return its text; None at the end."""
-    taken, size, end = [], 0, perf_counter() + SLICE_S
-    for piece in text:
-        taken.append(piece)
-        size += len(piece)
-        if size >= BLOCK_BYTES or perf_counter() >= end:
-            break
-    return b"".join(taken) if taken else None
 
 
 class EtcdJsonApi:
@@ -153,7 +136,7 @@ class EtcdJsonApi:
         """`methods` are the methods of the etcd API, by their gRPC path."""
         self._services = services
         self._methods = {path: each for each in methods.values() for path in each.http_paths}
-        self._converting = asyncio.Lock()
+        self._scheduler = services.gateway.scheduler
 
     async def call(self, request: Request, _query: Query) -> Response | None:
         """Serve a request for a path under /v3."""
@@ -212,7 +195,7 @@ class EtcdJsonApi:
             left -= len(blocks[0])
             request.connection.hold(left)
             await request.write(blocks.popleft())
-            await asyncio.sleep(0)  # writing does not wait while the client keeps up
+            await self._scheduler.pause(Priority.BULK)  # a write to a fast client never waits
         return None
 
     async def _stream(
@@ -234,27 +217,18 @@ class EtcdJsonApi:
 
         is_empty = not requests.left
         first, context = await _next(requests), self._context(request, method)
-        given = _all(None if is_empty else first, requests) if method.streams_requests else first
+        given = (
+            _all(None if is_empty else first, requests, self._scheduler)
+            if method.streams_requests
+            else first
+        )
         await method.handler(given, context, send)
         return None if request.is_begun else Response(200)
 
     async def _json(self, request: Request, method: Method, data: bytes) -> deque[bytes]:
         """Convert an encoded response to blocks of JSON, which count against the buffer budget."""
         text = pieces(method.response, data)
-        if len(data) <= SMALL_BYTES:
-            return deque((b"".join(text),))
-        blocks: deque[bytes] = deque()
-        size = 0
-        while True:
-            request.connection.hold(max(size, len(data)))
-            async with self._converting:
-                block = _slice(text)
-                await asyncio.sleep(0)
-            if block is None:
-                return blocks
-            if block:
-                blocks.append(block)
-                size += len(block)
+        return await blocks_of(self._scheduler, text, len(data), request.connection.hold)
 
     async def version(self, request: Request, _query: Query) -> Response:
         """Serve /version. Clients choose their paths and features by this version of etcd."""

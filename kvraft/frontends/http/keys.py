@@ -1,6 +1,5 @@
 """Keys as HTTP resources: the body is the value, and the ETag is the key's last revision."""
 
-import asyncio
 import re
 from collections.abc import Iterator
 from math import ceil
@@ -12,12 +11,12 @@ from kvraft.core.keyspace import prefix_end
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     JSON_TYPE,
+    LARGE_BYTES,
     NAME_HEADER,
     HttpError,
     Query,
     Rpcs,
     bytes_json,
-    converted,
     entry_json,
     idempotency_key,
     invalid,
@@ -27,6 +26,7 @@ from kvraft.frontends.http.calls import (
 )
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.frontends.http.watches import Watches
+from kvraft.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 SERVICE: Final = "/kvraft.v1.KVService"
@@ -268,8 +268,9 @@ class Keys:
         page = _Page(query, request.headers.get("x-forwarded-prefix", "").rstrip("/"))
         while not page.is_complete:
             page.add(await self._rpcs.call(request, f"{SERVICE}/List", page.request, page.seconds))
-            await asyncio.sleep(0)  # a page can take many reads, so let other tasks run
-        text = await converted(page.bytes, lambda: to_json(page.content()))
+            if not page.is_complete or page.bytes > LARGE_BYTES:
+                await self._rpcs.scheduler.turn(Priority.BULK)
+        text = to_json(page.content())
         return Response(200, [("Content-Type", JSON_TYPE)], text + b"\n")
 
 

@@ -18,6 +18,7 @@ from kvraft.frontends.http.connection import Request, Response
 from kvraft.net.client_listener import ClientListener
 from kvraft.problems import Code
 from kvraft.replica.contention import Histogram
+from kvraft.scheduler import ClassUsage
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
@@ -69,6 +70,7 @@ class NodeSample:
         self.consensus = self.status.consensus
         self.access_controller = services.access_controller
         self.host, self.buffers = services.host_status, services.buffers
+        self._classes = services.gateway.scheduler.usage()
         self.backlog = services.backlog.counts()
         self.uses, self.allowances = services.capacity.uses(), services.strangers.allowances
         self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
@@ -87,6 +89,9 @@ class NodeSample:
 
     def listeners(self, of: Callable[[ClientListener], int]) -> Values:
         return {(name,): of(listener) for name, listener in self._listeners.items()}
+
+    def classes(self, of: Callable[[ClassUsage], float]) -> Values:
+        return {(priority.name.lower(),): of(usage) for priority, usage in self._classes.items()}
 
     def members(self, names: Sized) -> int | None:
         """Count the given cluster members; return None while the membership is unknown."""
@@ -482,6 +487,27 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Longest time for which the event loop was blocked during the last minute.",
             lambda seen: seen.counter("loop_longest_stall_us") / 1e6,
+        ),
+        Metric(
+            "scheduler_run_seconds_total",
+            COUNTER,
+            "Time that the event loop has spent on the work of each priority class.",
+            lambda seen: seen.classes(lambda usage: usage.spent_s),
+            ("priority",),
+        ),
+        Metric(
+            "scheduler_wait_seconds_total",
+            COUNTER,
+            "Time that the steps of each priority class have waited in the scheduler's queue.",
+            lambda seen: seen.classes(lambda usage: usage.waited_s),
+            ("priority",),
+        ),
+        Metric(
+            "scheduler_waits_total",
+            COUNTER,
+            "Number of steps of each priority class that have passed the scheduler's queue.",
+            lambda seen: seen.classes(lambda usage: usage.waits),
+            ("priority",),
         ),
         Metric(
             "disk_stalls_total",

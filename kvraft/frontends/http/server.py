@@ -238,6 +238,7 @@ class HttpServer:
         listener = ClientListener(
             use,
             connect,
+            self._gateway.scheduler,
             limit=limit,
             handshake_s=handshake_s,
             tls=tls,

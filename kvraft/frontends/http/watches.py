@@ -18,7 +18,6 @@ from kvraft.frontends.http.calls import (
     HttpError,
     Query,
     Rpcs,
-    converted,
     entry_json,
     invalid,
     of_cluster,
@@ -29,6 +28,8 @@ from kvraft.frontends.http.calls import (
     whole_number,
 )
 from kvraft.frontends.http.connection import Request, Response
+from kvraft.frontends.http.json_steps import SMALL_BYTES
+from kvraft.scheduler import Priority
 from kvraft.v1 import watch_pb2
 
 WATCH: Final = "/kvraft.v1.WatchService/Watch"
@@ -65,7 +66,6 @@ class Watches:
     def __init__(self, services: Services, rpcs: Rpcs) -> None:
         self._services, self._watch = services, services.methods[WATCH].handler
         self._rpcs = rpcs
-        self._converting = asyncio.Lock()
 
     async def _require_seen(self, request: Request, revision: int) -> None:
         """Reject a watch that starts at a revision which the store has not reached yet.
@@ -121,10 +121,9 @@ class Watches:
             await request.write(lines)
 
         async def tell(data: bytes) -> None:
-            # Render one response at a time, so that other watches can reuse the cached text.
-            async with self._converting:
-                text = await converted(len(data), lambda: _text(data))
-            await write(text)
+            if len(data) > SMALL_BYTES:
+                await gateway.scheduler.turn(Priority.BULK)
+            await write(_text(data))
 
         try:
             require_id(

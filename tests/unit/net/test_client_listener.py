@@ -9,14 +9,16 @@ from random import Random
 
 import pytest
 import trustme
+from scheduling import ManualLoop, loop_scheduler
 from steady_loop import steady
 
-from kvraft.net import client_listener, pacing
+from kvraft.net import client_listener, handshake_queue
 from kvraft.net.client_listener import ClientListener
-from kvraft.net.pacing import HandshakePacer, shared_pacer
+from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.protocol_switch import ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
+from kvraft.scheduler import Priority
 
 pytestmark = pytest.mark.asyncio
 AUTHORITY = trustme.CA()
@@ -85,11 +87,12 @@ class Port:
 
 
 @asynccontextmanager
-async def listening(tls=None, kind=Recorder, connect=None, **options):
+async def listening(tls=None, kind=Recorder, connect=None, scheduler=None, **options):
     steady()
     port = Port(kind)
     options = {"limit": 1_000, "handshake_s": 30.0} | options
-    port.listener = ClientListener("tests", connect or port.connect, tls=tls, **options)
+    scheduler = scheduler or loop_scheduler()
+    port.listener = ClientListener("tests", connect or port.connect, scheduler, tls=tls, **options)
     port.number = int((await port.listener.open("127.0.0.1", 0)).rpartition(":")[2])
     try:
         yield port
@@ -242,17 +245,20 @@ async def test_data_and_close_notify_directly_behind_the_handshake_arrive(tls, k
         assert (protocol.received == data, protocol.events) == (True, ["eof", "lost"])
 
 
-async def test_a_request_arrives_although_its_client_left_before_the_last_step(tls, monkeypatch):
-    async with listening(tls) as port:
+async def test_a_request_arrives_although_its_client_left_before_the_last_step(tls):
+    loop = ManualLoop()
+    async with listening(tls, scheduler=loop.scheduler) as port:
         client = TlsClient(port)
+        await client.hello()
+        await until(lambda: loop.ready)
+        loop.iterate()
         await client.complete(client.session.do_handshake)
         client.encrypt(b"request")
-        with monkeypatch.context() as patch:
-            suspend_handshakes(patch)
-            await client.flush()
-            client.sock.shutdown(socket.SHUT_WR)
-            for _ in range(10):
-                await asyncio.sleep(0)
+        await client.flush()
+        client.sock.shutdown(socket.SHUT_WR)
+        (handshake,) = port.listener._acceptor.handshakes
+        await until(lambda: handshake._is_at_eof)
+        loop.iterate()
         protocol = await port.accepted()
         await until(lambda: "lost" in protocol.events)
         assert (protocol.received, protocol.events) == (b"request", ["eof", "lost"])
@@ -345,8 +351,13 @@ async def test_only_reviewed_protocols_are_retired_when_a_certificate_expires(tl
 
 async def test_many_connections_are_retired_over_several_iterations(tls, monkeypatch):
     monkeypatch.setattr(client_listener, "REVIEW_S", 0.01)
-    monkeypatch.setattr(client_listener, "BATCH", 2)
-    async with listening(tls) as port:
+    protocols = []
+
+    def clock():
+        return 0.0005 * sum(each.transport.is_closing() for each in protocols)
+
+    async with listening(tls, scheduler=loop_scheduler(clock)) as port:
+        protocols = port.protocols
         for _ in range(5):
             await TlsClient(port, AUTHORITY.issue_cert("client")).shake()
         await until(lambda: len(port.protocols) == 5)
@@ -362,18 +373,16 @@ async def test_many_connections_are_retired_over_several_iterations(tls, monkeyp
 # -- Pacing
 
 
-def suspend_handshakes(patch):
-    patch.setattr(pacing, "LONGEST_SLICE_S", 0.0)
-
-
-async def test_waiting_for_the_node_does_not_count_against_a_client(tls, monkeypatch):
-    async with listening(tls, handshake_s=0.3) as port:
+async def test_waiting_for_the_node_does_not_count_against_a_client(tls):
+    loop = ManualLoop()
+    async with listening(tls, scheduler=loop.scheduler, handshake_s=0.3) as port:
         client = TlsClient(port)
-        with monkeypatch.context() as patch:
-            suspend_handshakes(patch)
-            await client.hello()
-            assert await receive(port.dial()) == b""  # a later, silent client has timed out
+        await client.hello()
+        assert await receive(port.dial()) == b""  # a later, silent client has timed out
+        loop.iterate()
         await client.shake()
+        await until(lambda: loop.ready)
+        loop.iterate()
         await port.accepted()
 
 
@@ -387,54 +396,40 @@ async def test_a_client_that_sends_byte_by_byte_times_out(tls):
                 await asyncio.sleep(0.005)
 
 
-async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls, monkeypatch):
-    suspend_handshakes(monkeypatch)
-    async with listening(tls) as port:
+async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
+    async with listening(tls, scheduler=ManualLoop().scheduler) as port:
+        queued = port.listener._acceptor.queues[0]._new
         flooding, leaving = port.dial(), TlsClient(port)
         flooding.send(bytes(100_000))
         await leaving.hello()
-        await until(lambda: len(shared_pacer()._queues[0].new) == 2)
+        await until(lambda: len(queued) == 2)
         leaving.sock.close()
         await until(lambda: port.listener.connections == 1)
-        (step,) = shared_pacer()._queues[0].new
+        (step,) = queued
         assert step.__self__._incoming.pending == RECORD_BYTES
 
 
-class Steps:
-    """A pacer whose steps each take 0.9 ms of a scripted clock."""
+async def test_under_overload_clients_that_can_still_succeed_come_first(monkeypatch):
+    loop, done = ManualLoop(), []
+    monkeypatch.setattr(handshake_queue, "monotonic", lambda: loop.now)
+    queue = HandshakeQueue(loop.scheduler, Priority.HANDSHAKE)
 
-    def __init__(self):
-        self.now, self.done = 0.0, []
-        self.pacer = HandshakePacer(lambda: self.now)
+    def add(name, *, is_started=False):
+        def step():
+            loop.now += 0.0012
+            done.append(name)
 
-    def add(self, *names, is_started=False):
-        for name in names:
-            self.pacer.add(lambda name=name: self._run(name), is_started=is_started)
+        queue.add(step, is_started=is_started)
 
-    def _run(self, name):
-        self.now += 0.0009
-        self.done.append(name)
-
-    async def iterate(self, other_work_s=0.0):
-        self.now, self.done = self.now + other_work_s, []
-        await asyncio.sleep(0)
-        return self.done
-
-
-async def test_handshakes_get_as_much_time_as_other_work_within_limits():
-    steps = Steps()
-    steps.add(*range(24))
-    counts = [len(await steps.iterate(busy_s)) for busy_s in (0.0, 0.005, 0.5, 0.0, 0.0)]
-    assert counts == [3, 6, 12, 3, 0]
-
-
-async def test_under_overload_clients_that_can_still_succeed_come_first():
-    steps = Steps()
-    steps.add("a", "b", "c", "d")
-    steps.add("started", is_started=True)
-    assert await steps.iterate() == ["started", "a", "b"]
-    steps.add("newest")
-    assert await steps.iterate(pacing.OVERLOAD_S) == ["newest", "d", "c"]
+    for name in "abcd":
+        add(name)
+    add("started", is_started=True)
+    loop.iterate()
+    assert done == ["started", "a", "b"]
+    add("newest")
+    loop.now += handshake_queue.OVERLOAD_S
+    loop.iterate()
+    assert done[3:] == ["newest", "d", "c"]
 
 
 async def test_a_protocol_that_fails_ends_only_its_own_connection(tls, caplog):

@@ -9,6 +9,7 @@ import pytest
 
 from kvraft.consensus.transport.framing import Outbox
 from kvraft.node.driver import GOES_ON, Driver
+from kvraft.scheduler import Priority
 
 STARTS_AGAIN = f"""
 import os, sys
@@ -49,12 +50,24 @@ def test_a_pause_ends_with_a_turn_not_with_a_request_for_one():
     driver._work, driver._transport = Mock(), Outbox()
 
     driver.wake_in(0.5)
-    seconds, then = loop.call_later.call_args.args
-    then()
+    seconds, then, *arguments = loop.call_later.call_args.args
+    then(*arguments)
 
     assert seconds == 0.5
     driver._work.take.assert_called_once_with()
     loop.call_soon.assert_not_called()
+
+
+def test_a_stopped_node_does_no_more_background_work():
+    loop, work = Mock(), Mock()
+    driver = driver_on(loop)
+    driver.scheduler.soon(Priority.BACKGROUND, work)
+    then, *arguments = loop.call_soon.call_args.args
+
+    driver.stop()
+    then(*arguments)
+
+    work.assert_not_called()
 
 
 def test_a_process_that_replaces_itself_keeps_its_id_and_arguments():

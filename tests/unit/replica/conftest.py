@@ -166,7 +166,7 @@ class FakeRuntime:
         self.woken = 0
         self.events: list[str] = []
         self.step = 0.0
-        self.loop = ManualLoop(lambda: self.time)
+        self.loop = ManualLoop(self.now)
         self.scheduler = self.loop.scheduler
 
     def now(self) -> float:
@@ -243,6 +243,8 @@ class Rig:
         self.runtime.time += seconds
         self.replica.tick()
         self.replica.expire()
+        self.runtime.loop.fire_timers()
+        self.runtime.loop.iterate()
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from kvraft.consensus.interface import Failure
 from kvraft.core.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
 from kvraft.replica.forwarding import HashReport, decode, encode
 from kvraft.replica.limits import ReplicaLimits
+from kvraft.scheduler import Priority
 
 
 class Source:
@@ -130,10 +131,9 @@ def test_a_snapshot_is_due_by_bytes_of_log_and_encoded_in_slices(make_rig):
     (sink,) = rig.consensus.sinks
 
     assert rig.replica.counters()["snapshots"] == 0
-    woken = rig.runtime.woken
     sink.committed()
     assert rig.replica.counters()["snapshots"] == 1
-    assert woken > 3, "it took several turns, each asking for the next"
+    assert rig.runtime.scheduler.usage()[Priority.BACKGROUND].waits > 3
 
     loading = rig.replica.begin_load(Source(b"".join(sink.blocks)))
     while not loading.step():
@@ -143,7 +143,7 @@ def test_a_snapshot_is_due_by_bytes_of_log_and_encoded_in_slices(make_rig):
 
 def test_other_requests_run_between_two_slices_of_a_snapshot(make_rig):
     """A write takes about ten turns, and should not wait for ten slices."""
-    rig = make_rig(limits=ReplicaLimits(snapshot_log_bytes=300_000, slice_pause=1e6))
+    rig = make_rig(limits=ReplicaLimits(snapshot_log_bytes=300_000))
     rig.bootstrap()
     rig.lead()
     rig.runtime.step = 0.0005
@@ -151,10 +151,10 @@ def test_other_requests_run_between_two_slices_of_a_snapshot(make_rig):
     while not rig.consensus.sinks:
         rig.tick()
     (sink,) = rig.consensus.sinks
-    rig.runtime.time -= 1e3  # the pause that was asked for is not over
     written = len(sink.blocks)
-    for _ in range(10):
-        rig.tick()
+    for _ in range(10):  # no timer fires, so the rest after the first slice does not end
+        rig.replica.tick()
+        rig.runtime.loop.iterate()
 
     assert written
     assert len(sink.blocks) == written

@@ -307,7 +307,7 @@ def test_a_snapshot_in_progress_ends_with_the_state_it_is_of(rig):
     outcomes: list = []
     rig.runtime.step = 1.0
     rig.replica.take_snapshot(rig.runtime.time + 1000, outcomes.append)
-    rig.replica.tick()
+    rig.tick()
     (first,) = rig.consensus.sinks
     assert first.committed is None
 
@@ -315,7 +315,8 @@ def test_a_snapshot_in_progress_ends_with_the_state_it_is_of(rig):
     assert first.aborted
     rig.runtime.step = 0.0
     rig.consensus.applied_index = 60
-    rig.tick()
+    while len(rig.consensus.sinks) < 2:
+        rig.tick()
     _, second = rig.consensus.sinks
     rig.replica.adopt(loading, 60)
     assert not second.aborted, "what is only made durable now, is left to finish"
@@ -328,13 +329,13 @@ def test_a_hash_takes_several_turns_and_lets_time_pass(rig):
     rig.tick()
     rig.consensus.commit()
     rig.runtime.step = 1.0
-    rig.runtime.woken = 0
     turns = 0
+    rig.replica.tick()
     while rig.replica._hashes.hashing:
-        rig.runtime.woken = 0
-        rig.replica.tick()
+        rig.runtime.loop.fire_timers()
+        assert rig.runtime.loop.ready, "the hash goes on without another tick"
+        rig.runtime.loop.iterate()
         turns += 1
-        assert rig.runtime.woken == (1 if rig.replica._hashes.hashing else 0)
 
     assert turns > 2
     assert len(decode(rig.consensus.sent[-1][1]).digest) == 64
@@ -376,6 +377,7 @@ def test_the_view_of_a_snapshot_is_given_back(rig, monkeypatch):
     rig.consensus.sinks[0].committed()
     rig.runtime.step = 1.0
     rig.replica.take_snapshot(rig.runtime.time + 1000, [].append)
-    rig.replica.tick()
+    rig.tick()
+    assert released == [1]
     rig.replica._snapshotter.abort()
     assert released == [1, 1]

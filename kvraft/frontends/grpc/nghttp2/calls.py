@@ -19,7 +19,6 @@ from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
-from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
 from kvraft.frontends.grpc.nghttp2.starter import Starter
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Rules, Stream
 from kvraft.frontends.grpc.standard import all_methods
@@ -40,6 +39,7 @@ from kvraft.frontends.metadata import (
     status_for,
     token_credential,
 )
+from kvraft.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
 
@@ -47,10 +47,8 @@ SMALL_REQUEST_BYTES: Final = 8 << 10
 """A larger request counts against the memory budget for as long as its handler runs in a task."""
 MESSAGE_OVERHEAD_BYTES: Final = 64
 """Memory that a queued message needs in addition to its content."""
-YIELD_MESSAGES: Final = 16
-"""A handler yields to the event loop after it has sent or received this many messages."""
 MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
-"""Estimate of the time that a task needs for a message, which the scheduler cannot measure."""
+"""Estimate of the time that a task needs for a message, so that input cannot outrun the tasks."""
 ETCD_EXPIRED: Final = Status(StatusCode.UNAVAILABLE, "etcdserver: request timed out")
 """etcd's Go client sends a write again after DEADLINE_EXCEEDED or CANCELLED, unless its own timer
 has already fired. Calls of the etcd API therefore never end with these codes, or a CANCEL reset.
@@ -81,10 +79,10 @@ class Client:
 class Router:
     """Finds the method of each new stream, and holds what all calls share."""
 
-    def __init__(self, services: Services, scheduler: Scheduler) -> None:
-        self.services, self.scheduler = services, scheduler
+    def __init__(self, services: Services) -> None:
+        self.services, self.scheduler = services, services.gateway.scheduler
         self.loop = asyncio.get_running_loop()
-        self.starter, self._strangers = Starter(), services.strangers
+        self.starter, self._strangers = Starter(self.scheduler), services.strangers
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
         """Number of admitted streams on all connections. The connections keep the count."""
@@ -301,13 +299,13 @@ class _TaskCall(_Call):
     _arrival: asyncio.Future[None] | None = None
     _requests: deque[bytes | None]
     """The messages that the handler has not read yet. None marks the end of the requests."""
-    _messages = 0
 
     def start(self, request: Any) -> None:
         router, stream = self._router, self._stream
         self._is_started = True
         if self._method.streams_requests:
             self._requests = deque()
+        router.starter.start()  # this call may release the lock that protects an earlier write
         self._task = router.loop.create_task(self._run(request))
         router.tasks.add(self._task)  # the event loop keeps only weak references to tasks
         self._task.add_done_callback(router.tasks.discard)
@@ -315,7 +313,7 @@ class _TaskCall(_Call):
             self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
 
     def on_message(self, data: bytes) -> None:
-        self._router.scheduler.spent_s += min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S)
+        self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
         if self._method.streams_requests:
             self._has_request = True
             self._stream.retain(len(data) + MESSAGE_OVERHEAD_BYTES)
@@ -373,9 +371,9 @@ class _TaskCall(_Call):
     async def _send(self, response: Any) -> None:
         self._stream.write(self._method.encode(response))
         await self._stream.drain()
-        self._messages += 1
-        if self._messages % YIELD_MESSAGES == 0 or self._stream.has_ended:
-            await asyncio.sleep(0)  # also delivers the cancellation if the stream has ended
+        scheduler = self._router.scheduler
+        if self._stream.has_ended or scheduler.should_yield():
+            await scheduler.turn(Priority.HEAVY)  # also delivers the cancellation of an ended call
 
     def _enqueue(self, data: bytes | None) -> None:
         self._requests.append(data)
@@ -388,9 +386,8 @@ class _TaskCall(_Call):
 
     async def __anext__(self) -> Any:
         requests = self._requests
-        self._messages += 1
-        if requests and self._messages % YIELD_MESSAGES == 0:
-            await asyncio.sleep(0)
+        if requests:
+            await self._router.scheduler.pause(Priority.HEAVY)
         while not requests:
             self._stream.resume()
             self._arrival = self._router.loop.create_future()

@@ -3,25 +3,23 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from time import monotonic
 from typing import Final, NamedTuple, cast
 
 from kvraft import platforms
 from kvraft.frontends.grpc.nghttp2.calls import Client, Router
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
+from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
-from kvraft.net.pacing import shared_pacer
+from kvraft.scheduler import Priority
 
 SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,
 and the memory into which compressed headers can expand.
 """
 CROWDING_SLICE_BYTES: Final = 512
-"""The size of a slice for one of many strangers at an address. Their input waits in the pacer of
-handshakes, so that it neither lengthens the event loop's iterations nor delays large requests.
-"""
+"""The size of a slice for one of many strangers at an address, whose share of time is small."""
 UNREAD_REPLY_BYTES: Final = 1 << 20
 """The node postpones the reads of a connection while this many bytes of responses are unsent.
 Large responses are counted separately, and postpone only each other.
@@ -51,6 +49,7 @@ class Shared(NamedTuple):
     """The state that all connections of a frontend share."""
 
     router: Router
+    flusher: Flusher
     connections: set["Connection"]
     buffer: memoryview
 
@@ -65,6 +64,7 @@ class Connection(asyncio.BufferedProtocol):
         "_caller",
         "_connected_at",
         "_connections",
+        "_flusher",
         "_half_open",
         "_heard_at",
         "_is_charged",
@@ -100,7 +100,7 @@ class Connection(asyncio.BufferedProtocol):
     )
 
     def __init__(self, shared: Shared) -> None:
-        self._router, self._connections, self._buffer = shared
+        self._router, self._flusher, self._connections, self._buffer = shared
         services, self._loop = self._router.services, self._router.loop
         self._scheduler, self._limits = self._router.scheduler, services.limits
         self.engine, self.budget = Engine(self._limits), services.buffers
@@ -155,18 +155,21 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
-        is_limited = self._is_full or self._scheduler.is_busy() or self._caller.claim.is_stranger
+        is_limited = (
+            self._is_full or self._caller.claim.is_stranger or not self._scheduler.has_time()
+        )
         return self._buffer[:SLICE_BYTES] if is_limited else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._heard_at, self._pinged_at = self._loop.time(), None
-        start, claim = 0, self._caller.claim
+        start, claim, scheduler = 0, self._caller.claim, self._scheduler
         while start < nbytes and not self._is_closed:
             is_crowding = claim.is_stranger and claim.is_crowding()
-            if self._backlog or is_crowding or self._scheduler.is_busy():
+            if self._backlog or is_crowding or not scheduler.has_time():
                 self._postpone(self._buffer[start:nbytes])
                 return
-            self._parse(self._buffer[start : min(start + SLICE_BYTES, nbytes)])
+            data = self._buffer[start : min(start + SLICE_BYTES, nbytes)]
+            scheduler.run(Priority.LIGHT, self._parse, data)
             start += SLICE_BYTES
         if self._is_full and not self._is_closed:
             # Input causes output, so stop reading. Reading this much has kept pings and
@@ -195,24 +198,23 @@ class Connection(asyncio.BufferedProtocol):
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
         if self._caller.claim.is_crowding():
-            shared_pacer().add(self.read_backlog, is_started=False, is_crowding=True)
+            priority = Priority.STRANGER
         else:
-            self._scheduler.read_soon(self, is_heavy=is_heavy)
+            priority = Priority.HEAVY if is_heavy else Priority.LIGHT
+        self._scheduler.soon(priority, self._read_backlog)
 
-    def read_backlog(self) -> None:
-        if self._is_closed:
-            self._close_streams()
-            return
-        size = CROWDING_SLICE_BYTES if self._caller.claim.is_crowding() else SLICE_BYTES
-        data, self._backlog = self._backlog[:size], self._backlog[size:]
-        self._parse(data)
-        if self._backlog:
-            self._wait_for_turn(is_heavy=True)
-        elif not self._is_full:
+    def _read_backlog(self) -> None:
+        while self._backlog:
+            size = CROWDING_SLICE_BYTES if self._caller.claim.is_crowding() else SLICE_BYTES
+            data, self._backlog = self._backlog[:size], self._backlog[size:]
+            self._parse(data)
+            if self._backlog and self._scheduler.should_yield():
+                self._wait_for_turn(is_heavy=True)
+                return
+        if not (self._is_full or self._transport.is_closing()):
             self._transport.resume_reading()
 
     def _parse(self, data: bytes | memoryview) -> None:
-        began = monotonic()
         self._traffic += len(data)
         self.engine.receive(data, self)
         if self._refused:
@@ -221,7 +223,6 @@ class Connection(asyncio.BufferedProtocol):
         if not is_quiet and not self._is_flush_due and self.engine.has_output():
             self.flush_soon()
         self._enforce_budget()
-        self._scheduler.spent_s += monotonic() - began
 
     def on_request(self, stream_id: int, headers: Headers) -> None:
         if self._is_refusing:
@@ -266,7 +267,7 @@ class Connection(asyncio.BufferedProtocol):
     def on_ping(self) -> None:
         if self._traffic < QUIET_BYTES and not self._is_lingering:
             self._is_lingering = True
-            self._scheduler.linger(self)
+            self._flusher.linger(self)
         else:
             self.flush_soon()
         self._traffic = 0
@@ -292,7 +293,7 @@ class Connection(asyncio.BufferedProtocol):
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._scheduler.flush_soon(self, is_heavy=len(self._streams) > MODEST_STREAMS)
+            self._flusher.flush_soon(self, is_heavy=len(self._streams) > MODEST_STREAMS)
 
     def send_promptly(self) -> None:
         if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
@@ -304,7 +305,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._is_lingering:
             self.flush_soon()
 
-    def build_responses(self, until: float) -> None:
+    def build_responses(self) -> None:
         ready, postponed, budget = self._ready, self._postponed, self.budget
         while (ready or postponed) and not self._is_closed:
             has_room = self._unsent_replies < UNREAD_REPLY_BYTES and not self._is_full
@@ -325,7 +326,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._postponed_bytes += held
             else:
                 call.respond()
-            if (ready or postponed) and (monotonic() >= until or budget.used > budget.limit):
+            if (ready or postponed) and (
+                self._scheduler.should_yield() or budget.used > budget.limit
+            ):
                 break
 
     def flush(self) -> None:
@@ -506,15 +509,17 @@ class Connection(asyncio.BufferedProtocol):
             self.engine.close()
             for stream in tuple(self._blocked):
                 self.on_stream_closed(stream.id)
-            self._close_streams()
+            self.written.clear()
+            if self._scheduler.has_time():
+                self._scheduler.run(Priority.LIGHT, self._close_streams)
+            else:
+                self._scheduler.soon(Priority.LIGHT, self._close_streams)
 
     def _close_streams(self) -> None:
         """Stop the calls of a closed connection. Thousands of them take several turns."""
-        scheduler = self._scheduler
-        self.written.clear()
         for stream_id in tuple(self._streams):
-            if not scheduler.has_time():
-                scheduler.read_soon(self, is_heavy=False)
-                return
-            scheduler.spent_s += CLOSE_S
+            self._scheduler.reserve(CLOSE_S)
             self.on_stream_closed(stream_id)
+            if self._streams and self._scheduler.should_yield():
+                self._scheduler.soon(Priority.HEAVY, self._close_streams)
+                return

@@ -1,13 +1,13 @@
 """The gRPC frontend on libnghttp2, which serves HTTP/2 in the node's own event loop."""
 
 import asyncio
-from time import monotonic
 from typing import Final
 
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.nghttp2.calls import Router
 from kvraft.frontends.grpc.nghttp2.connection import Connection, Shared
-from kvraft.frontends.grpc.nghttp2.scheduler import Scheduler
+from kvraft.frontends.grpc.nghttp2.flushing import Flusher
+from kvraft.scheduler import Job, Priority
 
 RECEIVE_BYTES: Final = 256 << 10
 """Size of the receive buffer that all connections share."""
@@ -20,17 +20,18 @@ class Nghttp2Frontend:
     """Serves gRPC on the connections that a listener has accepted."""
 
     def __init__(self, services: Services) -> None:
-        self._limits = limits = services.limits
-        self._router = Router(services, Scheduler(limits.frontend_slice_ms / 1000))
+        self._scheduler = scheduler = services.gateway.scheduler
+        self._router = Router(services)
         self._connections: set[Connection] = set()
         buffer = memoryview(bytearray(RECEIVE_BYTES))
-        self._shared = Shared(self._router, self._connections, buffer)
-        self._checking: asyncio.Task[None] | None = None
+        self._shared = Shared(self._router, Flusher(scheduler), self._connections, buffer)
+        self._check_s = min(CHECK_S, services.limits.keepalive_ms / 4_000)
+        self._checking = Job(scheduler, Priority.BACKGROUND, self._check)
+        self._unchecked: list[Connection] = []
 
     def connection(self) -> Connection:
         """Return the asyncio protocol for a new connection."""
-        if self._checking is None:
-            self._checking = asyncio.create_task(self._check())
+        self._checking.wake_in(self._check_s)
         return Connection(self._shared)
 
     async def stop(self, grace_s: float) -> None:
@@ -43,21 +44,16 @@ class Nghttp2Frontend:
             await asyncio.sleep(STOP_POLL_S)
         for connection in tuple(connections):
             connection.close()
-        if self._checking is not None:
-            self._checking.cancel()
-            await asyncio.wait((self._checking, *self._router.tasks))
+        if self._router.tasks:
+            await asyncio.wait(self._router.tasks)
 
-    async def _check(self) -> None:
-        pause_s = min(CHECK_S, self._limits.keepalive_ms / 4_000)
-        while True:
-            await asyncio.sleep(pause_s)
-            await self._check_once()
-
-    async def _check_once(self) -> None:
-        began = monotonic()
-        for connection in tuple(self._connections):
-            if connection in self._connections:
+    def _check(self) -> bool:
+        self._unchecked = unchecked = self._unchecked or list(self._connections)
+        while unchecked:
+            if (connection := unchecked.pop()) in self._connections:
                 connection.check(self._router.loop.time())
-            if (monotonic() - began) * 1000 >= self._limits.frontend_slice_ms:
-                await asyncio.sleep(0)
-                began = monotonic()
+            if unchecked and self._scheduler.should_yield():
+                return True
+        if self._connections:
+            self._checking.wake_in(self._check_s)
+        return False

@@ -4,14 +4,15 @@ The code from a socket to the leader's queue is too long for the processor's cac
 predictors. Running each stage for all calls saves about a tenth of the leader's CPU time.
 """
 
-import asyncio
 from typing import Final, Protocol
+
+from kvraft.scheduler import Priority, Scheduler
 
 BATCH_CALLS: Final = 64
 """A batch starts as soon as it has this many calls."""
 BATCH_BYTES: Final = 24 << 10
-"""A batch also starts as soon as its requests have this total size. Both limits bound the work
-outside the scheduler's time slices, and the memory outside the budget.
+"""A batch also starts as soon as its requests have this total size. Both limits bound the length
+of one step of the scheduler, and the memory outside the budget.
 """
 
 
@@ -29,23 +30,24 @@ class Staged(Protocol):
 
 
 class Starter:
-    """Starts calls in their order of arrival, at the latest in the next event loop iteration."""
+    """Starts calls in their order of arrival."""
 
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self.waiting: list[Staged] = []
         self._bytes = 0
 
     def add(self, call: Staged, size: int) -> None:
         """Start a call whose request has `size` bytes, now or with the next batch."""
         if not self.waiting:
-            self._loop.call_soon(self._start)
+            self._scheduler.soon(Priority.LIGHT, self.start)
         self.waiting.append(call)
         self._bytes += size
         if len(self.waiting) >= BATCH_CALLS or self._bytes >= BATCH_BYTES:
-            self._start()
+            self.start()
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start the waiting calls now."""
         calls, self.waiting, self._bytes = self.waiting, [], 0
         for call in calls:
             call.decode()

@@ -10,8 +10,8 @@ import pytest_asyncio
 from http_node import close, serving
 
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.frontends.http import etcd as gateway
 from kvraft.node.in_memory import MemoryNode
+from kvraft.scheduler import Priority
 
 pytestmark = pytest.mark.asyncio
 
@@ -191,22 +191,14 @@ async def test_a_page_on_another_origin_cannot_write(http, headers, status):
 # -- Large responses
 
 
-async def test_large_responses_are_converted_one_slice_per_loop_iteration(http, monkeypatch):
+async def test_large_responses_are_converted_as_bulk_work(http):
     for number in range(4):
         await put(http, b"%d" % number, bytes(300_000))
-    iteration, converted_in, convert = 0, [], gateway._slice
 
-    def count():
-        nonlocal iteration, ticking
-        iteration, ticking = iteration + 1, asyncio.get_running_loop().call_soon(count)
-
-    monkeypatch.setattr(gateway, "_slice", lambda it: converted_in.append(iteration) or convert(it))
-    ticking = asyncio.get_running_loop().call_soon(count)
     answers = await asyncio.gather(*(post(http, "kv/range", EVERYTHING) for _ in range(3)))
-    ticking.cancel()
 
     assert [len(each.json["kvs"]) for each in answers] == [4, 4, 4]
-    assert len(set(converted_in)) == len(converted_in) >= 12
+    assert http.node.scheduler.usage()[Priority.BULK].waits >= 3
     assert http.grpc.services.buffers.used == 0
 
 

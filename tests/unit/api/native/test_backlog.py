@@ -4,9 +4,10 @@ import json
 
 import pytest
 from http_node import serving
+from scheduling import loop_scheduler
 
 from kvraft.api.native import backlog_index
-from kvraft.api.native.backlog_index import RESOLVED, RUNS, BacklogIndex
+from kvraft.api.native.backlog_index import RUNS, BacklogIndex
 from kvraft.api.services import Services
 from kvraft.core.commands import Acquire, Delete, Put, Release
 from kvraft.v1 import backlog_pb2, kv_pb2
@@ -37,14 +38,13 @@ async def current(index):
 
 @pytest.fixture
 def index(node):
-    made = BacklogIndex(lambda: node.machine)
+    made = BacklogIndex(lambda: node.machine, node.scheduler)
     yield made
     made.stop()
 
 
 async def test_the_index_knows_the_layout_of_the_client():
     assert RUNS == MARKER_PREFIX
-    assert all(RunRecord(state, 1).text.startswith(RESOLVED) for state in ("done", "again"))
 
 
 @pytest.mark.parametrize("lock", ["", "kvraft/runs/ab"])
@@ -79,20 +79,22 @@ async def test_a_foreign_value_is_no_run(node, index, value):
     assert await current(index) == (0, 0, 0)
 
 
-async def test_each_step_is_bounded_and_a_current_index_reads_no_key(node, index, monkeypatch):
+async def test_each_step_is_bounded_and_a_current_index_reads_no_key(node, monkeypatch):
     monkeypatch.setattr(backlog_index, "STEP_KEYS", 10)
     read, run_at = [], backlog_index.run_at
     monkeypatch.setattr(backlog_index, "run_at", lambda *given: read.append(1) or run_at(*given))
+    index = BacklogIndex(lambda: node.machine, loop_scheduler(lambda: len(read) * 0.0011))
     for number in range(95):
         record(node, b"%d" % number, "done" if number else "failed")
 
     assert index.counts() is None
-    assert len(read) == 10
+    assert len(read) == 6
     record(node, b"0-behind-the-scan", "failed")
     assert await current(index) == (2, 0, 0)
     read.clear()
-    assert index.step()
+    assert index.counts() == (2, 0, 0)
     assert read == []
+    index.stop()
 
 
 async def test_the_index_is_rebuilt_if_it_missed_compacted_changes(node, index):

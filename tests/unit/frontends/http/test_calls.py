@@ -1,8 +1,6 @@
 """HTTP and gRPC requests lead to the same handlers and the same answers."""
 
-import asyncio
 import json
-import threading
 from base64 import encodebytes
 
 import grpc
@@ -17,6 +15,7 @@ from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.frontends.http.server import HANDOVER_RETRIES
 from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import RequestFailure
+from kvraft.scheduler import Priority
 from kvraft.v1 import error_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -259,17 +258,9 @@ async def test_a_method_is_not_a_page(http):
     assert (await http.ask("GET", "/kvraft.v1.KVService/Get")).status == 405
 
 
-async def test_a_large_answer_does_not_hold_up_the_node(http, monkeypatch):
-    """It is converted beside the loop: here the conversion waits until the loop has turned."""
-    loop, turned, convert = asyncio.get_running_loop(), threading.Event(), json_format.MessageToJson
-
-    def wait_for_the_loop(message, **options):
-        loop.call_soon_threadsafe(turned.set)
-        assert turned.wait(5), "the loop stands still"
-        return convert(message, **options)
-
-    monkeypatch.setattr(json_format, "MessageToJson", wait_for_the_loop)
+async def test_a_large_answer_is_converted_in_slices(http):
     for number in range(2_000):
         http.node.apply(Put(b"item/%d" % number, b"v" * 50))
     answer = await http.json("KVService/List", {"prefix": ""})
     assert len(answer.json["entries"]) == 2_000
+    assert http.node.scheduler.usage()[Priority.BULK].waits >= 2

@@ -2,14 +2,13 @@
 
 import asyncio
 import json
-import threading
 
 import pytest
 import pytest_asyncio
 from http_node import close, serving
 
 from kvraft.core.commands import Delete, Put, Txn
-from kvraft.frontends.http import calls
+from kvraft.scheduler import Priority
 
 pytestmark = pytest.mark.asyncio
 
@@ -94,21 +93,14 @@ async def test_a_partly_sent_revision_is_sent_again(http):
     await again.close()
 
 
-async def test_large_values_do_not_hold_up_the_node(http, monkeypatch):
-    """They become JSON beside the loop: a megabyte takes a tenth of a second on a busy machine."""
-    loops, encode = threading.get_ident(), calls._encode
-
-    def beside_the_loop(content):
-        text = encode(content)
-        assert len(text) < 40_000 or threading.get_ident() != loops
-        return text
-
-    monkeypatch.setattr(calls, "_encode", beside_the_loop)
+async def test_large_values_are_converted_as_bulk_work(http):
     http.node.apply(Txn(None, tuple(Put(b"%d" % each, b"x" * 40_000) for each in range(3)), ()))
     events, _ = await opened(http, "/v1/watch?after=1")
     assert len((await events.next())[1]["entry"]["value"]) == 40_000
     await events.close()
+    assert (waits := http.node.scheduler.usage()[Priority.BULK].waits) > 0
     assert len((await http.ask("GET", "/v1/kv?values=true")).json["keys"]) == 3
+    assert http.node.scheduler.usage()[Priority.BULK].waits > waits
 
 
 async def test_a_watch_from_now_on_reports_its_first_revision(http):

@@ -19,7 +19,7 @@ from frontend_node import eventually, serving
 from raw_http2 import call
 
 from kvraft.frontends.grpc.nghttp2.connection import Connection
-from kvraft.frontends.grpc.nghttp2.scheduler import LINGER_S
+from kvraft.frontends.grpc.nghttp2.flushing import LINGER_S
 from kvraft.node.memory import resident_bytes, return_gaps
 from kvraft.v1 import kv_pb2
 
@@ -28,7 +28,7 @@ FIRST_SEED = int(os.environ.get("KVRAFT_FUZZ_SEED", time.time_ns() // 1_000 if S
 CONNECTIONS = 20
 ROUNDS = 25
 """Number of rounds between two samples of the memory. The regular test runs only this many."""
-LIMITS = {"buffer_bytes": 1 << 20, "calls": 100, "streams": 20, "frontend_slice_ms": 2.0}
+LIMITS = {"buffer_bytes": 1 << 20, "calls": 100, "streams": 20, "budget_s": 0.002}
 """Small limits, so that evictions, refusals and postponed work are common."""
 clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache
 """Empties Python's attribute cache, whose slow filling would look like a leak."""

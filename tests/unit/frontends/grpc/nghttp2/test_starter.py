@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import raw_http2 as h2
 from frontend_node import serving
+from scheduling import loop_scheduler
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2.starter import BATCH_BYTES, BATCH_CALLS, Starter
@@ -36,7 +37,7 @@ def submitted(served):
 
 @pytest.mark.parametrize(("size", "count"), [(0, BATCH_CALLS), (BATCH_BYTES // 2, 2)])
 async def test_a_full_batch_starts_at_once_and_the_rest_in_the_next_iteration(size, count):
-    starter, log = Starter(), []
+    starter, log = Starter(loop_scheduler()), []
     for number in range(count + 1):
         starter.add(Recorded(number, log), size)
     assert log == staged(range(count))

@@ -1,6 +1,5 @@
 """Callers without a valid credential have allowances of their own, and give way first."""
 
-import asyncio
 import socket
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
@@ -16,7 +15,6 @@ from scripted_node import LIGHT
 from kvraft.api.access.audit import Audit
 from kvraft.api.execution import strangers as module
 from kvraft.core.access_commands import AddToken, ChangeUser, Mode, SetAccess, token_digest
-from kvraft.frontends.grpc.nghttp2.scheduler import CROWDING_WAKES, Scheduler
 from kvraft.replica.credentials import ABSENT, Credential
 from kvraft.v1 import kv_pb2
 
@@ -194,23 +192,6 @@ async def test_a_strangers_pipeline_waits_for_one_read_barrier_at_a_time(monkeyp
         await client.reply(3)
 
         assert peaks == [1] * 100 + [100]
-
-
-async def test_the_handlers_of_crowding_strangers_take_few_turns_per_iteration():
-    scheduler, ran = Scheduler(slice_s=60), []
-
-    async def handler(name):
-        ran.append(name)
-
-    async def paced(name):
-        await scheduler.pace(handler(name), lambda: name == "stranger")
-
-    tasks = [asyncio.create_task(paced(name)) for name in ["stranger"] * 100 + ["user"]]
-    while "stranger" not in ran:
-        await asyncio.sleep(0)
-
-    assert ran == ["user"] + ["stranger"] * CROWDING_WAKES
-    await asyncio.gather(*tasks)
 
 
 # -- Buffers

@@ -1,0 +1,80 @@
+"""Groups the output of connections, because each write to a socket is expensive."""
+
+import asyncio
+from collections import OrderedDict
+from functools import partial
+from typing import Final, Protocol
+
+from kvraft.scheduler import Priority, Scheduler
+
+LINGER_S: Final = 0.05
+"""Longest time for which the reply to a ping waits for a response that can share its packet."""
+FLUSH_BATCH: Final = 64
+"""Maximum number of connections whose responses are built before any of them is sent."""
+
+
+class Output(Protocol):
+    """The output side of a connection."""
+
+    def build_responses(self) -> None:
+        """Build the responses that are ready, until the running slice ends."""
+
+    def flush(self) -> None:
+        """Send the queued output."""
+
+    def end_lingering(self) -> None:
+        """Send the postponed reply to a ping."""
+
+
+class Flusher:
+    """Sends the output of a frontend's connections in steps of the scheduler."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler, self._loop = scheduler, asyncio.get_running_loop()
+        self._batch: list[Output] = []
+        """The light connections whose step is queued, and can still take more."""
+        self._lingering: OrderedDict[Output, float] = OrderedDict()
+        """The time at which each connection must reply to its last ping, earliest first."""
+
+    def flush_soon(self, output: Output, *, is_heavy: bool) -> None:
+        """Build and send a connection's responses. Light ones do not wait behind heavy ones."""
+        if is_heavy:
+            self._scheduler.soon(Priority.HEAVY, partial(self._flush, [output]))
+        elif 0 < len(self._batch) < FLUSH_BATCH:
+            self._batch.append(output)
+        else:
+            self._batch = [output]
+            self._scheduler.soon(Priority.LIGHT, partial(self._flush, self._batch))
+
+    def _flush(self, batch: list[Output]) -> None:
+        """Build the responses of several connections before sending the first of them.
+
+        Each write wakes a client, which can displace this process from the CPU's caches.
+        """
+        if batch is self._batch:
+            self._batch = []
+        for count, output in enumerate(batch, 1):
+            output.build_responses()
+            if count < len(batch) and self._scheduler.should_yield():
+                self._scheduler.soon(Priority.LIGHT, partial(self._flush, batch[count:]))
+                del batch[count:]
+        for output in batch:
+            output.flush()
+
+    def linger(self, output: Output) -> None:
+        """Call `end_lingering` after LINGER_S, instead of at any time requested earlier."""
+        lingering = self._lingering
+        if not lingering:
+            self._loop.call_later(LINGER_S, self._end_lingering)
+        lingering[output] = self._loop.time() + LINGER_S
+        lingering.move_to_end(output)
+
+    def _end_lingering(self) -> None:
+        lingering, now = self._lingering, self._loop.time()
+        while lingering:
+            output = next(iter(lingering))
+            if lingering[output] > now:
+                self._loop.call_later(lingering[output] - now, self._end_lingering)
+                return
+            del lingering[output]
+            output.end_lingering()

@@ -1,0 +1,79 @@
+"""When the output of connections is built and sent."""
+
+import asyncio
+
+import pytest
+from scheduling import ManualLoop
+
+from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
+from kvraft.scheduler import BUDGET_S
+
+
+class Lingering:
+    def __init__(self):
+        self.loop = asyncio.get_running_loop()
+        self.ended = self.loop.create_future()
+
+    def end_lingering(self):
+        self.ended.set_result(self.loop.time())
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("pinged_before", [False, True])
+async def test_an_earlier_ping_does_not_end_the_wait_of_a_later_one(pinged_before):
+    flusher, early, late = Flusher(ManualLoop().scheduler), Lingering(), Lingering()
+    if pinged_before:
+        flusher.linger(late)
+    flusher.linger(early)
+    timer = early.loop.create_future()
+
+    def ping():
+        timer.set_result(late.loop.time())
+        flusher.linger(late)
+
+    early.loop.call_later(LINGER_S / 100, ping)
+
+    async with asyncio.timeout(10):
+        assert await early.ended <= await late.ended
+        assert await late.ended >= await timer + LINGER_S
+
+
+class Recorded:
+    def __init__(self, loop, log, seconds=0.0):
+        self._loop, self._log, self._seconds = loop, log, seconds
+
+    def build_responses(self):
+        self._loop.now += self._seconds
+        self._log.append(("build", self))
+
+    def flush(self):
+        self._log.append(("flush", self))
+
+
+@pytest.mark.asyncio
+async def test_a_batch_of_connections_is_built_before_any_of_them_is_sent():
+    loop, log = ManualLoop(), []
+    flusher = Flusher(loop.scheduler)
+    for _ in range(FLUSH_BATCH + 1):
+        flusher.flush_soon(Recorded(loop, log), is_heavy=False)
+    loop.iterate()
+
+    expected = ["build"] * FLUSH_BATCH + ["flush"] * FLUSH_BATCH + ["build", "flush"]
+    assert [action for action, _ in log] == expected
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_heavy", [False, True])
+async def test_light_and_heavy_connections_do_not_wait_behind_each_other(is_heavy):
+    loop, log = ManualLoop(), []
+    flusher, others = Flusher(loop.scheduler), [Recorded(loop, log, 0.001) for _ in range(300)]
+    for each in others:
+        flusher.flush_soon(each, is_heavy=not is_heavy)
+    flusher.flush_soon(last := Recorded(loop, log), is_heavy=is_heavy)
+
+    loop.iterate()
+    assert ("flush", last) in log
+    assert loop.now <= BUDGET_S + 0.001
+    while loop.ready:
+        loop.iterate()
+    assert sum(action == "flush" for action, _ in log) == len(set(log)) / 2 == 301
