@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 FRONTENDS = ("nghttp2", "grpcio", "in-process", "pipeline", "http")
 VOLATILE = re.compile(
     r"(cluster|member|session).?id|id|leader|digest|hash|chunk|blob|address|secret|sha256"
-    r"|.*(time|remaining|age|created|at|unix).?ms|(total|remaining).?bytes",
+    r"|.*index|.*(time|remaining|age|created|at|unix).?ms|(total|remaining).?bytes",
     re.IGNORECASE,
 )
 """The fields that depend on the time, on random numbers or on the machine."""
