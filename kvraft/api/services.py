@@ -11,7 +11,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.needs import Unchecked
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway, Handler
-from kvraft.api.execution.long_responses import Turns
+from kvraft.api.execution.long_responses import SliceQueue
 from kvraft.api.execution.methods import STREAM, TASK, MessageLimits, Method, MethodSpec
 from kvraft.api.execution.strangers import Strangers
 from kvraft.api.execution.traffic import MethodStatistics, Traffic
@@ -119,12 +119,12 @@ class Services:
         self.health = Health(node, limits)
         self.strangers = strangers = Strangers(self.gateway, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now, lambda: strangers.buffers.used)
-        self.unary_calls = CallCounter("calls", limits, strangers.calls)
-        self._streams = CallCounter("streams", limits, strangers.calls)
+        self.unary_calls = CallCounter("calls", limits.calls, strangers.calls)
+        self._streams = CallCounter("streams", limits.calls, strangers.calls)
         self.capacity = Capacity(node, strangers)
         self.capacity.add(self._usage)
-        self.turns = Turns()
-        self.calls = calls = Calls(self.gateway, requests or RequestLimits(), limits, self.buffers)
+        requests, slices = requests or RequestLimits(), SliceQueue(node.scheduler)
+        self.calls = calls = Calls(self.gateway, requests, limits, self.buffers, slices)
         self._leases, self.pipelines = LeaseService(calls), Pipelines(calls, self.traffic)
         self.backups = Backups(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
@@ -157,7 +157,9 @@ class Services:
             statistics = MethodStatistics(name, waits=waits, is_polled=row.is_polled)
             traffic.add(row.request, statistics, is_rare=row.is_rare)
         if row.kind not in (TASK, STREAM):
-            data = DataMethod(row.function, row.response, gateway, traffic, counter, self.turns)
+            data = DataMethod(
+                row.function, row.response, gateway, traffic, counter, self.calls.slices
+            )
             return Method.of(row, data.handle, data)
         checked = self.authorizing(row.right, gateway.admitting(row.function))
         if row.kind is TASK:

@@ -28,8 +28,7 @@ from kvraft.replica.watches import WatchHub
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234
-LIGHT = ServiceLimits(pipeline_slice_ms=float("inf"))
-"""For servers of one test: a busy machine must not cut a message into slices."""
+LIGHT = ServiceLimits()
 
 
 class BytesBackup:

@@ -44,6 +44,8 @@ class ServiceLimits:
     """
     etcd_message_bytes: int = 2 << 20
     """Maximum size of a gRPC request message of the etcd API, as in etcd."""
+    range_batch_keys: int = 256
+    """Number of keys in one step of a range of the etcd API, which takes about 0.5 ms."""
     lease_page: int = 1_000
     """Maximum number of leases in one page of `LeaseService.List`."""
     lock_page: int = 500
@@ -60,10 +62,6 @@ class ServiceLimits:
     """A node stops reading from a keepalive stream while this many keepalives are unanswered."""
     pipeline_batch: int = 1_024
     """Maximum number of calls in one pipeline message. A node starts 1,024 calls in about 10 ms."""
-    pipeline_slice_ms: float = 5.0
-    """Maximum time spent starting pipelined calls before the node yields to the event loop. A
-    message with 1,024 large transactions would block the loop for seconds.
-    """
     pipeline_calls: int = 4_096
     """Maximum number of unanswered calls on a pipeline stream. At the limit, the node stops reading
     the stream. Messages are read whole, so the count can exceed the limit by one message.

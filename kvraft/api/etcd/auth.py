@@ -78,7 +78,7 @@ class AuthService:
         return response
 
     async def _access(self, context: RequestContext, need: Requirement | None = None) -> Access:
-        return await self._gateway.view(context, lambda state: state.access, need=need)
+        return await self._calls.view(context, lambda state: state.access, need=need)
 
     async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
         result_of(await self._calls.submit(context, command), AccessResult)
@@ -90,7 +90,7 @@ class AuthService:
         A new cluster starts at an old version, but upgrades while the command waits.
         """
         node = self._gateway.access_controller.node
-        version = await self._gateway.view(context, lambda state: state.version)
+        version = await self._calls.view(context, lambda state: state.version)
         return version >= LIFE_CYCLES_SINCE or node.upgrades_soon()
 
     async def _protect_root(self, context: RequestContext, *names: str) -> None:
@@ -143,7 +143,7 @@ class AuthService:
         if access.mode is Mode.OFF:
             raise status_error(NOT_ENABLED)
         try:
-            token = await self._logins.login(gateway, context, request.name, request.password)
+            token = await self._logins.login(self._calls, context, request.name, request.password)
         except CallError as error:
             if error.reason is not Reason.UNAUTHENTICATED:
                 raise

@@ -79,7 +79,7 @@ class ClusterService:
         self._others, self._once = others, once
 
     async def _configuration(self, context: RequestContext) -> Configure:
-        return await self._calls.gateway.view(context, lambda state: state.configuration)
+        return await self._calls.view(context, lambda state: state.configuration)
 
     def _find(self, configuration: Configure, wanted: int) -> Peer:
         for peer in configuration.peers:
@@ -125,10 +125,10 @@ class ClusterService:
         self, request: cluster_pb2.MemberListRequest, context: RequestContext
     ) -> Any:
         """List the members. Like status, a serializable list needs no quorum after a restart."""
-        gateway, options = self._calls.gateway, LINEARIZABLE
+        calls, options = self._calls, LINEARIZABLE
         if not request.linearizable:
-            gateway, options = self._once.gateway, ReadOptions(serializable=True)
-        configuration = await gateway.view(context, lambda state: state.configuration, options)
+            calls, options = self._once, ReadOptions(serializable=True)
+        configuration = await calls.view(context, lambda state: state.configuration, options)
         return self._listing(cluster_pb2.MemberListResponse(), configuration, context)
 
     async def MemberAdd(

@@ -1,6 +1,5 @@
 """etcd's KV service: ranges, puts, deletes, transactions and compaction."""
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -11,6 +10,7 @@ from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import txn_denial
 from kvraft.api.etcd.ranges import (
+    HistoryLostError,
     Selection,
     add_rows,
     build_range,
@@ -20,7 +20,6 @@ from kvraft.api.etcd.ranges import (
     moment_of,
 )
 from kvraft.api.etcd.results import result_of
-from kvraft.api.etcd.slices import Building, ResponseAfterWrite, SlicedResponse, Workspace
 from kvraft.api.etcd.transactions import (
     TxnReader,
     build_delete,
@@ -31,16 +30,9 @@ from kvraft.api.etcd.transactions import (
     needs_history,
     put_command,
 )
-from kvraft.api.execution.calls import (
-    Calls,
-    CommandCall,
-    ReadCall,
-    Send,
-    UnaryCall,
-    future_of,
-)
-from kvraft.api.execution.gateway import GetState
-from kvraft.api.execution.long_responses import EncodedResponse, LongResponse
+from kvraft.api.execution.calls import Calls, Send
+from kvraft.api.execution.executor import CommandCall, ReadCall, UnaryCall, long_read
+from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
 from kvraft.core.etcd_reads import steps
@@ -73,13 +65,23 @@ def _after(result: EtcdResult) -> ReadOptions:
 
 def _built(response: kv_pb2.CompactionResponse) -> Building:
     yield from ()
-    return EncodedResponse([response.SerializeToString()])
+    return response
+
+
+def _restarting(build: Callable[[Workspace], Building], space: Workspace) -> Building:
+    """Build the response to a read, and start again if the history no longer covers the read."""
+    while True:
+        try:
+            return (yield from build(space))
+        except HistoryLostError:
+            space.response_bytes = space.other_bytes = 0
+        yield
 
 
 class KeyValueService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
-        self._gateway, self._requests, self._fill = calls.gateway, calls.requests, headers.fill
-        self._max_bytes = calls.limits.largest_etcd_response()
+        self._calls, self._requests, self._limits = calls, calls.requests, calls.limits
+        self._fill = headers.fill
 
     # -- Reads
 
@@ -98,7 +100,7 @@ class KeyValueService:
             self._fill(response.header, space.machine.revision)
             return build_range(space, request, moment_of(request, space.machine), response)
 
-        return self._sliced_read(build, _options_of(request), need)
+        return self._long_read(build, _options_of(request), need)
 
     def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, machine: StateMachine) -> None:
         """Answer the most frequent read: the current value of one key."""
@@ -107,12 +109,10 @@ class KeyValueService:
             response.count = 1
             add_rows(response.kvs.add, ((key, found[1:6]),))
 
-    def _sliced_read(
+    def _long_read(
         self, build: Callable[[Workspace], Building], options: ReadOptions, need: Requirement
     ) -> ReadCall[Any]:
-        return ReadCall(
-            lambda _response, _machine: SlicedResponse(build, self._max_bytes), options, need
-        )
+        return long_read(LongResponse(partial(_restarting, build), self._limits), options, need)
 
     async def RangeStream(
         self,
@@ -127,23 +127,24 @@ class KeyValueService:
         if has_filters(request):
             raise status_error(_FILTERED_STREAM)
         need = Grant(Verb.READ, *bounds(request.key, request.range_end))
-        read = partial(self._gateway.read, context, _options_of(request), need=need)
-        get_state: GetState = await future_of(read)
-        space = Workspace(get_state(), self._max_bytes)
+        response = LongResponse(partial(self._build_stream, request), self._limits)
+        work = long_read(response, _options_of(request), need)
+        await self._calls.stream(context, work, kv_pb2.RangeStreamResponse, send)
+
+    def _build_stream(self, request: kv_pb2.RangeRequest, space: Workspace) -> Building:
         revision = space.machine.revision
         selection = Selection(space, request, moment_of(request, space.machine))
         message = kv_pb2.RangeStreamResponse()
         for rows in selection.batches():
             if rows and message.range_response.kvs:
-                await send(message)
+                yield message
                 message = kv_pb2.RangeStreamResponse()
             add_rows(message.range_response.kvs.add, rows, with_values=not request.keys_only)
-            await asyncio.sleep(0)
-            space.machine = get_state()
+            yield
         last = message.range_response
         self._fill(last.header, revision)
         last.count, last.more = selection.count, selection.more
-        await send(message)
+        return message
 
     # -- Writes
 
@@ -168,7 +169,7 @@ class KeyValueService:
     def _write_compacted(self, response: Any, answer: Answer | RequestFailure) -> LongResponse:
         """Answer once this node has applied the compaction, which no revision would show."""
         self._write_header(response, answer)
-        return ResponseAfterWrite(lambda _: _built(response), self._max_bytes, LINEARIZABLE)
+        return LongResponse(lambda _: _built(response), self._limits, LINEARIZABLE)
 
     def _write_header(self, response: Any, answer: Answer | RequestFailure) -> None:
         self._fill(response.header, result_of(answer, EtcdResult).revision)
@@ -193,7 +194,7 @@ class KeyValueService:
             return None
         (step,) = steps(command, result)
         complete = partial(build, step=step, response=response)
-        return ResponseAfterWrite(complete, self._max_bytes, _after(result))
+        return LongResponse(complete, self._limits, _after(result))
 
     # -- Transactions
 
@@ -216,7 +217,7 @@ class KeyValueService:
         # The revisions are not awaited, because only the branch that runs must have valid ones.
         is_serializable = _options_of(*reader.ranges).serializable
         options = ReadOptions(True) if is_serializable else LINEARIZABLE
-        return self._sliced_read(build, options, partial(txn_denial, command))
+        return self._long_read(build, options, partial(txn_denial, command))
 
     def _write_txn(
         self,
@@ -232,4 +233,4 @@ class KeyValueService:
             fill_txn(response, request, iter(ran))
             return None
         complete = partial(build_txn, request=request, steps=iter(ran), response=response)
-        return ResponseAfterWrite(complete, self._max_bytes, _after(result))
+        return LongResponse(complete, self._limits, _after(result))

@@ -17,14 +17,9 @@ from kvraft.api.common.requests import LINEARIZABLE
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
-from kvraft.api.execution.calls import (
-    Calls,
-    CommandCall,
-    OpenStreams,
-    ReadCall,
-    Send,
-    SlicedRead,
-)
+from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
+from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.api.native.leases import KeepAliveStream, is_gone
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.etcd_commands import EtcdLeaseGrant
@@ -104,12 +99,11 @@ class LeaseService:
         need = partial(lease_denial, lease_id) if with_keys else ANY_USER
         return ReadCall(write, LINEARIZABLE, need)
 
-    def leases(self, _: lease_pb2.LeaseLeasesRequest) -> SlicedRead[lease_pb2.LeaseLeasesResponse]:
+    def leases(self, _: lease_pb2.LeaseLeasesRequest) -> ReadCall[lease_pb2.LeaseLeasesResponse]:
         """List the granted leases in the order in which they expire.
 
         As in etcd, the caller must be allowed to read the keys of all of them.
         """
-        deadlines: dict[int, int] = {}
         after, size = 0, self._calls.limits.lease_page
 
         def need(machine: StateMachine, rights: Rights) -> AccessDenial | None:
@@ -125,20 +119,27 @@ class LeaseService:
             )
             return next(filter(None, (lease_denial(it, machine, rights) for it in listed)), None)
 
-        def write(response: lease_pb2.LeaseLeasesResponse, machine: StateMachine) -> bool:
+        def build(space: Workspace) -> Building:
             nonlocal after
-            page, more = machine.list_leases(after, size)
-            for lease in page:
-                after = lease.lease_id
-                if not machine.is_implicit_lease(lease.lease_id):
-                    deadlines[lease.lease_id] = machine.cluster_time_ms + lease.remaining_ms
-            if not more:
-                self._headers.fill(response.header, machine.revision)
-                for lease_id in sorted(deadlines, key=deadlines.__getitem__):
-                    response.leases.add(ID=lease_id)
-            return not more
+            deadlines: dict[int, int] = {}
+            machine = space.machine
+            while True:
+                page, more = machine.list_leases(after, size)
+                for lease in page:
+                    after = lease.lease_id
+                    if not machine.is_implicit_lease(lease.lease_id):
+                        deadlines[lease.lease_id] = machine.cluster_time_ms + lease.remaining_ms
+                if not more:
+                    break
+                yield
+                machine = space.get_state()  # checks the next page
+            response = lease_pb2.LeaseLeasesResponse()
+            self._headers.fill(response.header, machine.revision)
+            for lease_id in sorted(deadlines, key=deadlines.__getitem__):
+                response.leases.add(ID=lease_id)
+            return response
 
-        return SlicedRead(write, LINEARIZABLE, need)
+        return long_read(LongResponse(build, self._calls.limits), LINEARIZABLE, need)
 
     def _write_grant(
         self, response: lease_pb2.LeaseGrantResponse, answer: Answer | RequestFailure

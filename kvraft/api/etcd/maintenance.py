@@ -1,6 +1,5 @@
 """etcd's Maintenance service: status, alarms, hashes, snapshots and leadership transfer."""
 
-import asyncio
 import hashlib
 import zlib
 from functools import partial
@@ -14,11 +13,12 @@ from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.errors import etcd_status, unimplemented
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.execution.calls import Calls, Send, granted
+from kvraft.api.execution.executor import long_read
+from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.api.native.backups import Backups
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.etcd_reads import RangeRead
 from kvraft.core.history import HistoryPoint
-from kvraft.core.machine import StateMachine
 from kvraft.core.members import voters
 from kvraft.etcd import maintenance_pb2
 from kvraft.formats import etcd_snapshot
@@ -85,7 +85,7 @@ class MaintenanceService:
     async def Alarm(self, request: maintenance_pb2.AlarmRequest, context: RequestContext) -> Any:
         """List the alarms. An alarm is a condition of the store, so no request can change it."""
         need = None if request.action == request.GET else OPERATE
-        await self._gateway.view(context, lambda _: None, need=need)
+        await self._calls.view(context, lambda _: None, need=need)
         response, active = maintenance_pb2.AlarmResponse(), self._alarms(self._node.status())
         named = [each for each in active if each.alarm == request.alarm]
         if request.action == request.GET:
@@ -112,20 +112,16 @@ class MaintenanceService:
         """Hash the keys as of a revision. Unlike etcd's hash, this one covers no older versions."""
         await self._gateway.catch_up(context)
         revision = request.revision if request.revision > 0 else self._gateway.revision
-        floor = await self._gateway.view(context, partial(_floor_below, revision), LOCAL)
-        checksum = await self._checksum(context, RangeRead(b"\0", b"\0", HistoryPoint(revision)))
-        response = maintenance_pb2.HashKVResponse(
-            hash=checksum, compact_revision=floor, hash_revision=revision
-        )
-        return self._with_header(response)
+        response = LongResponse(partial(self._build_hash, revision), self._calls.limits)
+        return await self._calls.run(context, long_read(response, LOCAL, context.need), object)
 
-    async def _checksum(self, context: RequestContext, read: RangeRead) -> int:
-        """Return the CRC-32 of a range's keys. Other tasks run between the steps."""
+    def _build_hash(self, revision: int, space: Workspace) -> Building:
+        """Compute the CRC-32 of all keys at a revision."""
+        require(space.machine.refuse_revision(revision))
+        floor, read = space.machine.etcd_floor, RangeRead(b"\0", b"\0", HistoryPoint(revision))
         checksum = size = 0
         while not read.is_done:
-            await asyncio.sleep(0)
-            rows = await self._gateway.view(context, lambda state: state.read_range(read), LOCAL)
-            if rows is None:
+            if (rows := space.machine.read_range(read, space.limits.range_batch_keys)) is None:
                 text = "the revision left the history while it was being hashed"
                 raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text)
             for key, (value, *numbers) in rows:
@@ -133,8 +129,12 @@ class MaintenanceService:
                 checksum, size = zlib.crc32(value, zlib.crc32(head, checksum)), size + len(value)
                 if size >= HASH_STEP_BYTES:
                     size = 0
-                    await asyncio.sleep(0)
-        return checksum
+                    yield
+            yield
+        response = maintenance_pb2.HashKVResponse(
+            hash=checksum, compact_revision=floor, hash_revision=revision
+        )
+        return self._with_header(response)
 
     async def Snapshot(self, _request: object, context: RequestContext, send: Send[Any]) -> None:
         """Stream a kvraft backup with etcd's trailer. As in etcd, this works without a quorum."""
@@ -179,9 +179,3 @@ class MaintenanceService:
             "a cluster cannot return to an older version; to keep the way back open, run "
             "`kvraft upgrade hold` before you upgrade the nodes"
         )
-
-
-def _floor_below(revision: int, state: StateMachine) -> int:
-    """Return the revision of the last compaction; raise CallError unless `revision` is readable."""
-    require(state.refuse_revision(revision))
-    return state.etcd_floor

@@ -9,17 +9,17 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
-from kvraft.api.common.errors import StatusCode, require, status_error
+from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
 from kvraft.api.etcd.errors import etcd_status
-from kvraft.api.etcd.slices import SORTED_ROW_BYTES, Building, HistoryLostError, Workspace
-from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
+from kvraft.api.execution.long_responses import LARGE_BYTES, Building, EncodedResponse, Workspace
+from kvraft.core.commands import Outcome, Reason
 from kvraft.core.etcd_reads import RangeRead, Row
 from kvraft.core.history import HistoryPoint
 from kvraft.core.machine import StateMachine
 from kvraft.etcd import kv_pb2
 
-BATCH_KEYS: Final = 256
-"""Number of keys in one step, which takes about 0.5 ms."""
+SORTED_ROW_BYTES: Final = 64
+"""Memory for sorting a key, which is also an upper bound for the encoding of its metadata."""
 EMPTY_KEY: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "key is not provided")
 INVALID_SORT: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "invalid sort option")
 
@@ -32,6 +32,24 @@ _SORT_KEYS: Final[dict[int, Callable[[Row], Any]]] = {
     _Range.MOD: lambda row: row[1][2],
     _Range.VERSION: lambda row: row[1][3],
 }
+
+
+class HistoryLostError(CallError):
+    """The node has trimmed the history that a response still needs."""
+
+    def __init__(self) -> None:
+        text = "the history no longer holds the revision that is being read"
+        super().__init__(Reason.COMPACTED, Outcome.NOT_APPLIED, text)
+
+
+def too_large(max_bytes: int) -> CallError:
+    """Return the error for a response that exceeds the node's limit."""
+    text = (
+        f"kvraft: the response is larger than this node's limit of {max_bytes} bytes; "
+        "set a limit in the request, and read the range in pages"
+    )
+    return status_error(Status(StatusCode.RESOURCE_EXHAUSTED, text), Reason.TOO_LARGE)
+
 
 # -- Requests
 
@@ -68,12 +86,12 @@ def moment_of(request: _Range, machine: StateMachine) -> HistoryPoint:
 # -- Selecting and sorting keys
 
 
-def in_batches(rows: list[Row]) -> Iterator[list[Row]]:
-    """Split rows into batches of at most `BATCH_KEYS` keys and about `LARGE_BYTES` of values."""
+def in_batches(rows: list[Row], keys: int) -> Iterator[list[Row]]:
+    """Split rows into batches of at most `keys` keys and about `LARGE_BYTES` of values."""
     sizes = [0, *accumulate([len(record[0]) for _, record in rows])]
     start = 0
     while start < len(rows):
-        end = min(bisect_left(sizes, sizes[start] + LARGE_BYTES), start + BATCH_KEYS)
+        end = min(bisect_left(sizes, sizes[start] + LARGE_BYTES), start + keys)
         yield rows[start:end]
         start = end
 
@@ -83,6 +101,7 @@ class Selection:
 
     def __init__(self, space: Workspace, request: _Range, moment: HistoryPoint) -> None:
         self._space, self._request = space, request
+        self._batch_keys = space.limits.range_batch_keys
         self._read = RangeRead(request.key, request.range_end, moment)
         self._left = request.limit if request.limit > 0 else sys.maxsize
         self.more = False
@@ -113,7 +132,7 @@ class Selection:
         request, read = self._request, self._read
         is_filtered = has_filters(request)
         ignores_values = request.keys_only and request.sort_target != _Range.VALUE
-        size = 0 if request.count_only else BATCH_KEYS
+        size = 0 if request.count_only else self._batch_keys
         if is_in_key_order(request) and not is_filtered:
             size = min(size, self._left + 1)
         while not read.is_done if size else read.count is None:
@@ -122,7 +141,9 @@ class Selection:
                 raise HistoryLostError
             if is_filtered:
                 rows = self._filtered(rows)
-            yield from in_batches(rows) if rows and not ignores_values else (rows,)
+            yield from (
+                in_batches(rows, self._batch_keys) if rows and not ignores_values else (rows,)
+            )
 
     def _filtered(self, rows: list[Row]) -> list[Row]:
         request = self._request
@@ -139,33 +160,30 @@ class Selection:
         request, space = self._request, self._space
         key, reverse = _SORT_KEYS[request.sort_target], request.sort_order == _Range.DESCEND
         runs: list[list[Row]] = []
-        held = kept = 0
+        held, kept, max_bytes = 0, 0, space.limits.largest_etcd_response()
         for rows in self._scanned():
             if run := sorted(rows, key=key, reverse=reverse)[: self._left + 1]:
                 runs.append(run[::-1])
                 held += self._bytes_of(run)
-                space.sorted_rows += len(run)
-            if request.limit <= 0 and held > space.max_bytes:
-                raise space.too_large()
+                space.other_bytes += len(run) * SORTED_ROW_BYTES
+            if request.limit <= 0 and held > max_bytes:
+                raise too_large(max_bytes)
             yield []
-            if (
-                request.limit > 0
-                and held > min(2 * kept, kept + space.max_bytes // 4) + LARGE_BYTES
-            ):
+            if request.limit > 0 and held > min(2 * kept, kept + max_bytes // 4) + LARGE_BYTES:
                 best: list[Row] = []
                 kept = 0
                 for part in self._merged(runs):
                     best += part
                     kept += self._bytes_of(part)
-                    if kept > space.max_bytes:
+                    if kept > max_bytes:
                         self._left = min(self._left, len(best) - 1)
                     if len(best) > self._left:
                         break
                     yield []
                 best.reverse()
-                runs, held, space.sorted_rows = [best], kept, len(best)
+                runs, held, space.other_bytes = [best], kept, len(best) * SORTED_ROW_BYTES
         for part in self._merged(runs):
-            space.sorted_rows -= len(part)
+            space.other_bytes -= len(part) * SORTED_ROW_BYTES
             yield part
 
     def _merged(self, runs: list[list[Row]]) -> Iterator[list[Row]]:
@@ -177,7 +195,7 @@ class Selection:
         for row in merge(*map(_drained, runs), key=key, reverse=reverse):
             rows.append(row)
             size += with_values and len(row[1][0])
-            if len(rows) == BATCH_KEYS or size >= LARGE_BYTES:
+            if len(rows) == self._batch_keys or size >= LARGE_BYTES:
                 yield rows
                 rows, size = [], 0
         yield rows
@@ -215,24 +233,24 @@ def build_range(
     If the keys exceed the size limit, a request with a limit gets fewer keys, and others fail.
     """
     selection, with_values = Selection(space, request, moment), not request.keys_only
-    encoded = EncodedResponse()
+    encoded, max_bytes = EncodedResponse(), space.limits.largest_etcd_response()
     for rows in selection.batches():
         if rows:
             if not encoded.size:
-                space.expected_bytes = space.encoded_bytes + selection.expected_bytes(rows)
+                space.expected_bytes = space.response_bytes + selection.expected_bytes(rows)
                 yield
             part = kv_pb2.RangeResponse()
             add_rows(part.kvs.add, rows, with_values=with_values)
             data = part.SerializeToString()
-            if space.encoded_bytes + len(data) > space.max_bytes:
+            if space.response_bytes + len(data) > max_bytes:
                 if request.limit <= 0 or not encoded.size:
-                    raise space.too_large()
+                    raise too_large(max_bytes)
                 selection.more = True
                 break
-            space.encoded_bytes += len(data)
+            space.response_bytes += len(data)
             encoded.add(data)
         yield
-    space.sorted_rows = 0
+    space.other_bytes = 0
     response.count, response.more = selection.count, selection.more
     encoded.add(response.SerializeToString())
     return encoded

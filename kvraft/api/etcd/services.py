@@ -29,7 +29,10 @@ class EtcdServices:
     ) -> None:
         limits, requests = services.limits, services.calls.requests
         self._gateway = EtcdGateway(services.access_controller, limits, requests)
-        calls, headers = Calls(self._gateway, requests, limits, services.buffers), Headers(node)
+        calls, headers = (
+            Calls(self._gateway, requests, limits, services.buffers, services.calls.slices),
+            Headers(node),
+        )
         watches, leases = WatchService(calls, headers), LeaseService(calls, headers)
         self._streams = (watches.streams, leases.streams)
         queues = Queues(calls, self._call)

@@ -5,9 +5,16 @@ from typing import Any, Final
 
 from kvraft.api.common.errors import StatusCode, invalid, status_error
 from kvraft.api.etcd.errors import etcd_status
-from kvraft.api.etcd.ranges import EMPTY_KEY, add_rows, build_range, check_range, in_batches
-from kvraft.api.etcd.slices import Building, HistoryLostError, Workspace
-from kvraft.api.execution.long_responses import EncodedResponse
+from kvraft.api.etcd.ranges import (
+    EMPTY_KEY,
+    HistoryLostError,
+    add_rows,
+    build_range,
+    check_range,
+    in_batches,
+    too_large,
+)
+from kvraft.api.execution.long_responses import Building, EncodedResponse, Workspace
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import (
     Compare,
@@ -154,9 +161,9 @@ def _previous(space: Workspace, step: Step) -> list[Row]:
 
 def _counted(space: Workspace, message: Any) -> bytes:
     data: bytes = message.SerializeToString()
-    space.encoded_bytes += len(data)
-    if space.encoded_bytes > space.max_bytes:
-        raise space.too_large()
+    space.response_bytes += len(data)
+    if space.response_bytes > (max_bytes := space.limits.largest_etcd_response()):
+        raise too_large(max_bytes)
     return data
 
 
@@ -172,7 +179,7 @@ def build_delete(space: Workspace, step: Step, response: kv_pb2.DeleteRangeRespo
     """Answer a delete that was applied. `response` holds the header."""
     response.deleted = step.outcome
     encoded = EncodedResponse([response.SerializeToString()])
-    for rows in in_batches(_previous(space, step)):
+    for rows in in_batches(_previous(space, step), space.limits.range_batch_keys):
         part = kv_pb2.DeleteRangeResponse()
         add_rows(part.prev_kvs.add, rows)
         encoded.add(_counted(space, part))

@@ -1,88 +1,29 @@
-"""Code shared by all request handlers: the kinds of calls, and waiting for the node's result."""
+"""Code shared by all request handlers: running calls in a task, and closing streams."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import closing
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import ADMIN
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.execution.executor import Call, CommandCall, Execution, ReadCall
 from kvraft.api.execution.gateway import Gateway
-from kvraft.api.execution.long_responses import LongResponse
+from kvraft.api.execution.long_responses import SliceQueue
 from kvraft.api.execution.traffic import CURRENT
-from kvraft.core.commands import Acquire, Command
-from kvraft.core.layouts import value
+from kvraft.core.commands import Command
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Replayed, Result
 from kvraft.replica.credentials import Requirement
-from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
 R = TypeVar("R", bound=Result)
-
-# -- Calls: the work for the node, and the function that writes the response
-# A call object describes the read or write that one request asks for. Unary calls and pipeline
-# streams execute the same call objects.
-
-
-Into = TypeVar("Into")
-
-
-@value
-class CommandCall(Generic[Into]):
-    """An API call that submits a command to the Raft log. `write` builds the response."""
-
-    command: Command
-    write: Callable[[Into, Answer | RequestFailure], LongResponse | None]
-
-
-@value
-class AcquireCall(Generic[Into]):
-    """A call that acquires locks. It gets a response whenever its lock request changes state.
-
-    The `write` function puts the request's state into a response, and returns whether that state is
-    final. It raises CallError if the lock request has failed.
-    """
-
-    command: Acquire
-    write: Callable[[Into, Waiter], bool]
-
-
-@value
-class ReadCall(Generic[Into]):
-    """A call that reads the state machine, with the consistency given by `options`."""
-
-    write: Callable[[Into, StateMachine], LongResponse | None]
-    options: ReadOptions = LINEARIZABLE
-    need: Requirement = ADMIN
-    """What the caller needs in the state that `write` gets."""
-
-
-@value
-class SlicedRead(Generic[Into]):
-    """A call that reads at a past revision, spread over several event loop iterations.
-
-    The `write` function adds the next part to the response, and returns whether the response is
-    complete.
-    """
-
-    write: Callable[[Into, StateMachine], bool]
-    options: ReadOptions
-    need: Requirement = ADMIN
-
-
-UnaryCall = CommandCall[Into] | ReadCall[Into] | SlicedRead[Into]
-
-
-# -- Waiting for the node
-
-
 T = TypeVar("T")
 Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
@@ -117,24 +58,69 @@ class Calls:
         requests: RequestLimits,
         limits: ServiceLimits,
         buffers: BufferBudget,
+        slices: SliceQueue,
     ) -> None:
         self.gateway = gateway
         self.buffers = buffers
+        self.slices = slices
         self.requests = requests
         self.limits = limits
 
-    def submit(
-        self, context: RequestContext, command: Command
-    ) -> "asyncio.Future[Answer | RequestFailure]":
-        """Submit a command; cancelling the future stops only its retries."""
-        future: asyncio.Future[Answer | RequestFailure] = asyncio.get_running_loop().create_future()
-        pending = self.gateway.submit(context, command, partial(_settle, future))
-        if pending is not None:
-            future.add_done_callback(lambda _: pending.cancel())
-        request = CURRENT.get()
-        if request is not None:
-            request.answer = future
-        return future
+    def start(self, context: RequestContext, work: Call) -> Execution:
+        """Start a call, which the caller must close."""
+        execution = Execution(self.gateway, self.slices, context)
+        execution.work = work
+        execution.start()
+        return execution
+
+    async def run(self, context: RequestContext, work: Call, response_type: Callable[[], T]) -> T:
+        """Run a read or a write, and return its response. Cancelling stops only the retries."""
+        with closing(self.start(context, work)) as execution:
+            try:
+                response: T = await execution.response(response_type)
+                return response
+            finally:
+                if isinstance(work, CommandCall) and (request := CURRENT.get()) is not None:
+                    request.log_index = execution.log_index()
+
+    async def stream(
+        self, context: RequestContext, work: Call, response_type: type, send: Send[Any]
+    ) -> None:
+        """Run a call that has several responses, and send each of them."""
+        with closing(self.start(context, work)) as execution:
+            while execution.end is None:
+                await send(await execution.response(response_type))
+
+    async def submit(self, context: RequestContext, command: Command) -> Answer | RequestFailure:
+        """Run a command, and return its outcome."""
+        outcomes: list[Answer | RequestFailure] = []
+        await self.run(context, CommandCall(command, list.append), lambda: outcomes)
+        return outcomes[0]
+
+    async def view(
+        self,
+        context: RequestContext,
+        view: Callable[[StateMachine], T],
+        options: ReadOptions = LINEARIZABLE,
+        *,
+        need: Requirement | None = None,
+    ) -> T:
+        """Run a read, and return `view(state)`. `need` defaults to the need in the context."""
+        found: list[T] = []
+
+        def write(_response: object, state: StateMachine) -> None:
+            found.append(view(state))
+
+        await self.run(context, ReadCall(write, options, need or context.need), object)
+        return found[0]
+
+    def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> "asyncio.Task[None]":
+        """Run a part of a handler in a task of its own, whose steps the scheduler paces."""
+
+        async def paced() -> None:
+            await self.gateway.scheduler.pace(function())
+
+        return asyncio.create_task(paced())
 
     def step_of(self, call: RequestContext) -> RequestContext:
         """Return the context for one read or write of a long call, with a deadline of its own."""
@@ -177,17 +163,17 @@ class OpenStreams:
     """The open streams of one method, which are closed when the node shuts down."""
 
     def __init__(self) -> None:
-        self.open: set[Stream] = set()
+        self.open: dict[Stream, None] = {}
         self._stopping: CallError | None = None
 
     async def run(self, stream: Stream, requests: AsyncIterator[Any]) -> None:
         if self._stopping is not None:
             raise self._stopping
-        self.open.add(stream)
+        self.open[stream] = None
         try:
             await stream.run(requests)
         finally:
-            self.open.discard(stream)
+            del self.open[stream]
 
     def stop(self, reason: CallError) -> None:
         """Close the open streams with an error, and reject new streams."""

@@ -1,20 +1,27 @@
 """Responses that are too large to build or to serialize in one event loop iteration."""
 
-import asyncio
-from abc import ABC, abstractmethod
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
+import sys
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from functools import partial
+from math import inf
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
-from kvraft.api.common.errors import CallError
-from kvraft.api.common.requests import ReadOptions
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.execution.gateway import GetState
 from kvraft.core.machine import StateMachine
+from kvraft.scheduler import Priority, Scheduler
 
 LARGE_BYTES: Final = 256 << 10
 """A response that is expected to reach this size counts as large."""
-SMALL_TURNS: Final = 2
-"""Number of smaller incomplete responses that continue per event loop iteration."""
+FIRST_STEPS: Final = 8
+"""Most steps in a response's first slice, which runs at the priority of the caller."""
+PATIENCE: Final = 16
+"""After a slice, a large response keeps its place for this many event loop iterations while its
+owner has not asked for the next slice. A client that stops reading thus delays no other client.
+"""
 JOINED_BYTES: Final = 16 << 10
 """Adjacent parts of an encoded response are joined up to this size."""
 _EXPECTED_BYTES: Final = attrgetter("expected_bytes")
@@ -53,70 +60,159 @@ class EncodedResponse:
         return b"".join(self.parts)
 
 
-class LongResponse(ABC):
-    """A response that is built from the state in slices.
+@dataclass(slots=True)
+class Workspace:
+    """The state that a long response is built from, and the memory that the response uses."""
 
-    The `write` function of a call returns this object instead of filling in the response message.
-    """
-
-    options: ReadOptions
-    """After a write: the read that precedes the first slice."""
-    built_bytes = 0
-    """The memory that the incomplete response holds."""
-    expected_bytes = 0
+    get_state: GetState
+    """Checks the caller's rights again, which otherwise happens only before each slice."""
+    machine: StateMachine
+    """A snapshot can replace the state machine during any pause."""
+    limits: ServiceLimits
+    response_bytes: int = 0
+    other_bytes: int = 0
+    """Memory in addition to the response itself, such as keys that are being sorted."""
+    expected_bytes: int = 0
     """An estimate of the final size."""
 
-    @abstractmethod
-    def advance(self, machine: StateMachine) -> EncodedResponse | None:
-        """Build the next slice, and return the response if it is complete."""
 
-    @abstractmethod
-    def failure(self, error: CallError) -> CallError:
-        """Return the error with which the call fails if `error` has stopped the response."""
+Building = Generator[Any, None, Any]
+"""Builds and returns a response. It yields None after each step of bounded work, and the state can
+change at that point. The generator of a stream also yields each message but the last.
+"""
 
 
-class Turns:
-    """Lets a few of a node's long responses continue in each event loop iteration.
+class LongResponse:
+    """Runs a generator in slices. Each slice after the first is built by the scheduler."""
 
-    Other calls and heartbeats thus wait for a few slices at most. Large responses are completed
-    one after another, because growing all of them at once could exhaust the memory budget. The
-    oldest goes first, and alongside it the smallest, which thus never waits for a huge response.
+    def __init__(
+        self,
+        build: Callable[[Workspace], Building],
+        limits: ServiceLimits,
+        options: ReadOptions = LINEARIZABLE,
+    ) -> None:
+        """After a write, `options` are those of the read that waits for the write to be applied."""
+        self._build, self._limits, self.options = build, limits, options
+        self.built_bytes = 0
+        """The memory that the incomplete response holds."""
+        self.expected_bytes = 0
+        self.is_complete = False
+        self.is_held_back: Callable[[], bool] = bool
+        """The owner's test of whether its client is behind. A queued slice is then left out."""
+        self._source: tuple[GetState, SliceQueue, Callable[[], None]] | None = None
+        self._running: tuple[Workspace, Building] | None = None
+        self._result: Any = None
+        """A message or an exception that has not been taken yet."""
+
+    @property
+    def is_large(self) -> bool:
+        return self.expected_bytes >= LARGE_BYTES
+
+    def begin(self, get_state: GetState, queue: "SliceQueue", on_slice: Callable[[], None]) -> None:
+        """Allow the first slice. `on_slice` is called after each slice that was queued."""
+        self._source = get_state, queue, on_slice
+
+    def take(self) -> Any:
+        """Return the next message, or queue one more slice and return None.
+
+        A response thus grows only while its owner asks for it.
+        """
+        if self._source is None:
+            return None
+        get_state, queue, _ = self._source
+        if self._running is None:
+            space = Workspace(get_state, get_state(), self._limits)
+            self._running = space, self._build(space)
+            self._advance(queue.scheduler, FIRST_STEPS)
+        result, self._result = self._result, None
+        if isinstance(result, Exception):
+            raise result
+        if result is None:
+            queue.add(self)
+        return result
+
+    def build_slice(self) -> None:
+        assert self._source is not None, "only a response that has begun is queued"
+        assert self._running is not None
+        get_state, queue, on_slice = self._source
+        try:
+            if not self.is_held_back():
+                self._running[0].machine = get_state()
+                self._advance(queue.scheduler, sys.maxsize)
+        except Exception as error:  # noqa: BLE001 - fail this call, not the node
+            self._result = error
+        on_slice()
+
+    def _advance(self, scheduler: Scheduler, steps: int) -> None:
+        assert self._running is not None
+        space, building = self._running
+        enough = space.response_bytes + LARGE_BYTES
+        # A response that turns out to be large must wait in the queue before it grows.
+        large = inf if self.is_large else LARGE_BYTES
+        try:
+            for _ in range(steps):
+                self._result = next(building)
+                if self._result is not None or space.response_bytes >= enough:
+                    break
+                if space.expected_bytes >= large or scheduler.should_yield():
+                    break
+        except StopIteration as end:
+            self._result, self.is_complete = end.value, True
+        self.built_bytes = space.response_bytes + space.other_bytes
+        self.expected_bytes = max(self.expected_bytes, space.expected_bytes, self.built_bytes)
+
+    def close(self) -> None:
+        """Stop building the response, and free its memory."""
+        if self._source is not None:
+            self._source[1].remove(self)
+        self._source = self._running = self._result = None
+
+
+class SliceQueue:
+    """Passes the slices of a node's long responses to the scheduler.
+
+    Large responses are completed one after another, because growing all of them at once could
+    exhaust the memory budget. The oldest alternates with the smallest, which thus never waits for a
+    huge response.
     """
 
-    def __init__(self) -> None:
-        self._small: OrderedDict[LongResponse, Callable[[], None]] = OrderedDict()
-        self._large: dict[LongResponse, Callable[[], None] | None] = {}
-        """The large responses, oldest first. None marks a response that is not waiting."""
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
+        self._waiting: set[LongResponse] = set()
+        self._large: dict[LongResponse, int] = {}
+        """The large responses, oldest first, with the round until which each keeps its place."""
+        self._round = 0
         self._is_scheduled = False
 
-    def wait(self, response: LongResponse, resume: Callable[[], None]) -> None:
-        """Call `resume` once, when the response may build its next slice."""
-        if response.expected_bytes < LARGE_BYTES:
-            self._small[response] = resume
-        else:
-            self._large[response] = resume
+    def add(self, response: LongResponse) -> None:
+        """Have one slice of a response built."""
+        self._waiting.add(response)
+        if not response.is_large:
+            self.scheduler.soon(Priority.BULK, partial(self._build, response))
+            return
+        self._large.setdefault(response, 0)
         if not self._is_scheduled:
-            self._schedule()
+            self._is_scheduled = True
+            self.scheduler.soon(Priority.BULK, self._build_large)
 
-    def leave(self, response: LongResponse) -> None:
-        """Forget a response whose call has ended."""
-        self._small.pop(response, None)
+    def remove(self, response: LongResponse) -> None:
+        self._waiting.discard(response)
         self._large.pop(response, None)
 
-    def _schedule(self) -> None:
-        self._is_scheduled = True
-        asyncio.get_running_loop().call_soon(self._give_turns)
+    def _build(self, response: LongResponse) -> None:
+        if response in self._waiting:
+            self._waiting.remove(response)
+            response.build_slice()
 
-    def _give_turns(self) -> None:
-        self._is_scheduled = False
-        small, large = self._small, self._large
-        resumed = [small.popitem(last=False)[1] for _ in range(min(len(small), SMALL_TURNS))]
-        if waiting := [response for response, resume in large.items() if resume is not None]:
-            for response in waiting[0], min(waiting, key=_EXPECTED_BYTES):
-                if (resume := large[response]) is not None:
-                    large[response] = None
-                    resumed.append(resume)
-        for each in resumed:
-            each()
-        if resumed:  # scheduled last, so that the resumed responses are waiting again by then
-            self._schedule()
+    def _build_large(self) -> None:
+        self._round += 1
+        large, waiting = self._large, self._waiting
+        self._is_scheduled = not waiting.isdisjoint(large)
+        if not self._is_scheduled:
+            return
+        self.scheduler.soon(Priority.BULK, self._build_large)
+        active = [each for each, until in large.items() if each in waiting or until >= self._round]
+        response = active[0] if self._round % 2 else min(active, key=_EXPECTED_BYTES)
+        if response in waiting:
+            large[response] = 0 if response.is_held_back() else self._round + PATIENCE
+            self._build(response)

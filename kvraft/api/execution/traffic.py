@@ -1,6 +1,5 @@
 """Request statistics: counts and latencies by method, and a log of slow requests."""
 
-import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -14,7 +13,7 @@ from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.activity import Activity, ClusterActivity
 from kvraft.replica.contention import Histogram
 from kvraft.replica.interface import Node
-from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.outcomes import Answer
 from kvraft.replica.timings import BOUNDS_S, PARTS
 from kvraft.v1 import kv_pb2
 
@@ -132,13 +131,13 @@ PIPELINE_SAMPLE: Final = 16
 class Timed:
     """Context manager that counts and times one unary request."""
 
-    __slots__ = ("_began", "_method", "_traffic", "answer")
+    __slots__ = ("_began", "_method", "_traffic", "log_index")
 
     def __init__(self, traffic: "Traffic", method: MethodStatistics) -> None:
         self._traffic = traffic
         self._method = method
-        self.answer: asyncio.Future[Answer | RequestFailure] | None = None
-        """The result of the command that the request submitted, if any."""
+        self.log_index: int | None = None
+        """The log index of the request's last command, as for `SlowLog.add`."""
 
     def __enter__(self) -> Self:
         CURRENT.set(self)
@@ -151,13 +150,7 @@ class Timed:
         end = OK
         if error is not None:
             end = end_of(error) if isinstance(error, CallError) else UNANSWERED
-        self._traffic.finished(self._method, self._began, end, self._log_index())
-
-    def _log_index(self) -> int | None:
-        answer = self.answer
-        if answer is None:
-            return None
-        return log_index(answer.result()) if answer.done() and not answer.cancelled() else 0
+        self._traffic.finished(self._method, self._began, end, self.log_index)
 
 
 CURRENT: Final[ContextVar[Timed | None]] = ContextVar("CURRENT", default=None)

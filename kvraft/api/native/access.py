@@ -10,7 +10,8 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, invalid, require
 from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP
 from kvraft.api.common.requests import identity_of, no_choice
-from kvraft.api.execution.calls import Calls, CommandCall, ReadCall
+from kvraft.api.execution.calls import Calls
+from kvraft.api.execution.executor import CommandCall, ReadCall
 from kvraft.api.native.access_messages import (
     grant_message,
     grant_messages,
@@ -85,13 +86,13 @@ class AccessService:
 
     async def Login(self, request: pb.LoginRequest, context: RequestContext) -> pb.LoginResponse:
         token = await self._logins.login(
-            self._gateway, context, request.user, request.password, is_revocable=request.revocable
+            self.calls, context, request.user, request.password, is_revocable=request.revocable
         )
         return self._with_header(pb.LoginResponse(token=token))
 
     async def Logout(self, request: pb.LogoutRequest, context: RequestContext) -> pb.LogoutResponse:
         del request
-        ended = await self._logins.logout(self._gateway, context)
+        ended = await self._logins.logout(self.calls, context)
         return self._with_header(pb.LogoutResponse(ended=ended))
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: RequestContext) -> pb.WhoAmIResponse:
@@ -251,7 +252,7 @@ class AccessService:
         if (mode := _MODES.get(request.mode)) is None:
             raise no_choice("mode", pb.AccessMode.DESCRIPTOR, request.mode)
         # While the mode is OFF, a lagging node would not wait for the caller's new token.
-        await self._gateway.view(context, lambda _: None)
+        await self.calls.view(context, lambda _: None)
         response = pb.SetAccessModeResponse()
         command = _identified(request, SetAccess(mode))
         self._write(response, answer := await self.calls.submit(context, command))
@@ -294,7 +295,7 @@ class AccessService:
                 response.expiring_tokens.add(user=user.name, token=token_message(token))
             return self._with_header(response)
 
-        return await self._gateway.view(context, view)
+        return await self.calls.view(context, view)
 
     def _obstacles(self, context: RequestContext, machine: StateMachine) -> Iterable[str]:
         if machine.version < ACCESS_SINCE:

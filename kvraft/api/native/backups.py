@@ -57,7 +57,7 @@ class Backups:
         is_rescue = options.serializable and context.credential.is_recovery
         is_incomplete = is_rescue and not node.serving.has_caught_up
         if not is_incomplete:
-            await calls.gateway.view(context, lambda _: None, options)
+            await calls.view(context, lambda _: None, options)
         elif not node.machine.cluster_id:
             text = f"{node.name} has no data to back up, because it has not joined a cluster yet"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)

@@ -245,7 +245,7 @@ class ClusterService:
         """Return the member list. Unless `linearizable` is set, the list may be stale."""
         self.member_watches.note_poll(request)
         if request.linearizable:
-            return await self._gateway.view(context, self._members)
+            return await self.calls.view(context, self._members)
         return self._members(self._node.machine)
 
     def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
@@ -351,7 +351,7 @@ class ClusterService:
         def view(machine: StateMachine) -> cluster_pb2.LimitsResponse:
             return self._with_header(cluster_pb2.LimitsResponse(limits=self._shown(machine.limits)))
 
-        return await self._gateway.view(context, view)
+        return await self.calls.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
         usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
@@ -432,7 +432,7 @@ class ClusterService:
                 )
             return response
 
-        return await self._gateway.view(context, view, need=visible)
+        return await self.calls.view(context, view, need=visible)
 
     async def GuardPrefix(
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
@@ -463,7 +463,7 @@ class ClusterService:
                 response.guards.add(prefix=each.prefix, lock=each.lock, per_key=per_key)
             return response
 
-        return await self._gateway.view(context, view, need=visible)
+        return await self.calls.view(context, view, need=visible)
 
     async def Contention(
         self, request: cluster_pb2.ContentionRequest, context: RequestContext

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import count, islice
+from itertools import count
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.common.errors import CallError, invalid, require
@@ -17,13 +17,9 @@ from kvraft.api.common.requests import (
     none_set,
     page_limit,
 )
-from kvraft.api.execution.calls import (
-    Calls,
-    CommandCall,
-    ReadCall,
-    SlicedRead,
-    UnaryCall,
-)
+from kvraft.api.execution.calls import Calls
+from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
+from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import (
     Action,
@@ -361,7 +357,7 @@ class KeyValueService:
         self._write_delete = self._writer(DeleteResult, fill_delete)
         self._write_cas = self._writer(CasResult, fill_cas)
 
-    def get(self, request: kv_pb2.GetRequest) -> UnaryCall[kv_pb2.GetResponse]:
+    def get(self, request: kv_pb2.GetRequest) -> ReadCall[kv_pb2.GetResponse]:
         key, options = request.key, read_options(request)
         require(name_refusal("key", key, self._limits.key_bytes))
 
@@ -376,16 +372,16 @@ class KeyValueService:
             return ReadCall(write, options, need)
         past = PageRead(key, need.end, options.revision, limit=1, max_bytes=1)
 
-        def go_on(response: kv_pb2.GetResponse, machine: StateMachine) -> bool:
-            self._gateway.fill_header(response.header, machine.revision)
-            is_complete = machine.read_past(past)
+        def build(space: Workspace) -> Building:
+            response = kv_pb2.GetResponse()
+            yield from self._read_past(space, past, response.header)
             for found in past.entries:
                 fill_entry(response.entry, found)
-            return is_complete
+            return response
 
-        return SlicedRead(go_on, options, need)
+        return long_read(LongResponse(build, self.calls.limits), options, need)
 
-    def list(self, request: kv_pb2.ListRequest) -> UnaryCall[kv_pb2.ListResponse]:
+    def list(self, request: kv_pb2.ListRequest) -> ReadCall[kv_pb2.ListResponse]:
         limits = self._limits
         span, options = page_span(request, limits), read_options(request)
         limit = page_limit(request.limit, limits.page_entries)
@@ -405,14 +401,22 @@ class KeyValueService:
             return ReadCall(write, options, need)
         past = PageRead(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
 
-        def go_on(response: kv_pb2.ListResponse, machine: StateMachine) -> bool:
-            self._gateway.fill_header(response.header, machine.revision)
-            is_complete = machine.read_past(past)
-            _add_entries(response, islice(past.entries, len(response.entries), None))
+        def build(space: Workspace) -> Building:
+            response = kv_pb2.ListResponse()
+            yield from self._read_past(space, past, response.header)
+            _add_entries(response, past.entries)
             response.more = past.more
-            return is_complete
+            return response
 
-        return SlicedRead(go_on, options, need)
+        return long_read(LongResponse(build, self.calls.limits), options, need)
+
+    def _read_past(
+        self, space: Workspace, past: PageRead, header: kv_pb2.ResponseHeader
+    ) -> Building:
+        while not space.machine.read_past(past):
+            space.response_bytes = past.size
+            yield
+        self._gateway.fill_header(header, space.machine.revision)
 
     def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
         command = put_command(request)

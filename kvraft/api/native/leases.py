@@ -3,22 +3,19 @@
 import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
+from functools import partial
 from itertools import accumulate
-from typing import Any, NamedTuple
+from typing import Any
 
 from kvraft.api.common.buffers import CALL_BYTES, Unanswered
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, require
 from kvraft.api.common.needs import ANY_USER, Visibility
 from kvraft.api.common.requests import LINEARIZABLE, Unreadable, identified, least, page_limit
-from kvraft.api.execution.calls import (
-    Calls,
-    CommandCall,
-    OpenStreams,
-    ReadCall,
-    Send,
-    SlicedRead,
-)
+from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.executor import CommandCall, Execution, ReadCall, long_read
+from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.core.access import Owner
 from kvraft.core.access_commands import Verb
 from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
@@ -29,11 +26,6 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lease_pb2
 
 # -- One KeepAlive stream: requests are submitted as they arrive, and answered in order
-
-
-class _Asked(NamedTuple):
-    work: CommandCall[Any]
-    answer: "asyncio.Future[Answer | RequestFailure]"
 
 
 Begin = Callable[[Any], CommandCall[Any]]
@@ -56,19 +48,21 @@ class KeepAliveStream:
         self._context = context
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
         # This queue needs no size limit, because the semaphore limits the pending keepalives.
-        self._asked: asyncio.Queue[_Asked | CallError | None] = asyncio.Queue()
+        self._asked: asyncio.Queue[Execution | CallError | None] = asyncio.Queue()
+        self._was_answered = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
         self._unanswered = Unanswered(calls.buffers, send, lambda: CALL_BYTES * self._asked.qsize())
 
     async def run(self, requests: AsyncIterator[Any]) -> None:
         """Serve until the client closes the stream; raise CallError if a keepalive fails."""
-        self._reader = reader = asyncio.create_task(self._read(requests))
+        self._reader = reader = self._calls.spawn(partial(self._read, requests))
         try:
             while (item := await self._asked.get()) is not None:
                 if isinstance(item, CallError):
                     raise item
-                response = self._response_type()
-                item.work.write(response, await item.answer)
+                with closing(item):
+                    response = await item.response(self._response_type)
+                self._was_answered.set()
                 await self._unanswered.send(response)
                 self._slots.release()
             await reader  # propagates any exception of the reader task
@@ -83,24 +77,22 @@ class KeepAliveStream:
         self._asked.put_nowait(reason)
 
     async def _read(self, requests: AsyncIterator[Any]) -> None:
+        calls, context = self._calls, self._context
+        is_stranger = calls.gateway.access_controller.would_refuse(context, ANY_USER)
         try:
             async for request in requests:
                 if isinstance(request, Unreadable):
                     raise request.error()
                 await self._slots.acquire()
-                self._asked.put_nowait(asked := self._ask(request))
+                self._asked.put_nowait(calls.start(calls.step_of(context), self._begin(request)))
                 del request  # an idle stream must not keep its last message
                 self._unanswered.update()
-                if self._calls.gateway.access_controller.would_refuse(self._context, ANY_USER):
-                    await asyncio.wait((asked.answer,))  # each refusal costs a read barrier
+                if is_stranger:  # each refusal costs a read barrier, and the first ends the stream
+                    await self._was_answered.wait()
         except CallError as error:
             self._asked.put_nowait(error)
         finally:
             self._asked.put_nowait(None)
-
-    def _ask(self, request: object) -> _Asked:
-        calls, work = self._calls, self._begin(request)
-        return _Asked(work, calls.submit(calls.step_of(self._context), work.command))
 
 
 # -- The service
@@ -166,41 +158,44 @@ class LeaseService:
 
     def list(
         self, request: lease_pb2.LeaseServiceListRequest
-    ) -> SlicedRead[lease_pb2.LeaseServiceListResponse]:
+    ) -> ReadCall[lease_pb2.LeaseServiceListResponse]:
         """List a page of leases. A user who may not see all keys gets only its own leases."""
-        after, user, visible = least("after", request.after, 0), request.user, Visibility()
-        limit = page_limit(request.limit, self.calls.limits.lease_page)
+        first, user, visible = least("after", request.after, 0), request.user, Visibility()
+        limits = self.calls.limits
+        limit = page_limit(request.limit, limits.lease_page)
 
-        def write(response: lease_pb2.LeaseServiceListResponse, machine: StateMachine) -> bool:
-            nonlocal after
-            is_filtered = visible.hides(Verb.READ)
-            skips = is_filtered or bool(user)
-            step = self.calls.limits.lease_page if skips else limit
-            leases, response.more = machine.list_leases(after, step)
-            self._gateway.fill_header(response.header, machine.revision)
-            response.header.filtered |= is_filtered
-            response.user = user
-            for lease in leases:
-                after = lease.lease_id
-                if is_filtered and not visible.sees_lease(machine, after):
-                    continue
-                owner = machine.lease_user(after) or _NOBODY
-                if user and owner.name != user:
-                    continue
-                if len(response.leases) == limit:
-                    response.more = True
-                    return True
-                response.leases.add(
-                    lease_id=lease.lease_id,
-                    ttl_ms=lease.ttl_ms,
-                    remaining_ms=lease.remaining_ms,
-                    keys=lease.key_count,
-                    user=owner.name,
-                    user_removed=owner.is_removed,
-                )
-            return not (skips and response.more)
+        def build(space: Workspace) -> Building:
+            response, after = lease_pb2.LeaseServiceListResponse(user=user), first
+            while True:
+                machine, is_filtered = space.machine, visible.hides(Verb.READ)
+                skips = is_filtered or bool(user)
+                step = limits.lease_page if skips else limit
+                leases, response.more = machine.list_leases(after, step)
+                self._gateway.fill_header(response.header, machine.revision)
+                response.header.filtered |= is_filtered
+                for lease in leases:
+                    after = lease.lease_id
+                    if is_filtered and not visible.sees_lease(machine, after):
+                        continue
+                    owner = machine.lease_user(after) or _NOBODY
+                    if user and owner.name != user:
+                        continue
+                    if len(response.leases) == limit:
+                        response.more = True
+                        return response
+                    response.leases.add(
+                        lease_id=lease.lease_id,
+                        ttl_ms=lease.ttl_ms,
+                        remaining_ms=lease.remaining_ms,
+                        keys=lease.key_count,
+                        user=owner.name,
+                        user_removed=owner.is_removed,
+                    )
+                if not (skips and response.more):
+                    return response
+                yield
 
-        return SlicedRead(write, LINEARIZABLE, visible)
+        return long_read(LongResponse(build, limits), LINEARIZABLE, visible)
 
     def _write_grant(
         self, response: lease_pb2.GrantResponse, answer: Answer | RequestFailure

@@ -1,6 +1,5 @@
 """LockService: acquire, release and inspect locks."""
 
-import asyncio
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice
@@ -16,13 +15,8 @@ from kvraft.api.common.requests import (
     page_limit,
     require_understood,
 )
-from kvraft.api.execution.calls import (
-    AcquireCall,
-    Calls,
-    CommandCall,
-    ReadCall,
-    Send,
-)
+from kvraft.api.execution.calls import Calls, Send
+from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
 from kvraft.core.limits import RequestLimits
@@ -258,15 +252,4 @@ class LockService:
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
     ) -> None:
         """Stream the state of a lock request until it is granted, times out or is cancelled."""
-        work, news = self.acquire(request), asyncio.Event()
-        waiter = self._gateway.acquire(context, work.command, news.set)
-        try:
-            while not waiter.is_finished:
-                await news.wait()
-                news.clear()
-                if waiter.has_news:
-                    response = lock_pb2.AcquireResponse()
-                    work.write(response, waiter)
-                    await send(response)
-        finally:
-            waiter.close()
+        await self.calls.stream(context, self.acquire(request), lock_pb2.AcquireResponse, send)

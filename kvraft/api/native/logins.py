@@ -9,7 +9,7 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.needs import PUBLIC
-from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core.access import Access
 from kvraft.core.access_commands import AddLogin, EndLogin, LoginCommand, Password, token_digest
@@ -36,7 +36,7 @@ class Logins:
 
     async def login(
         self,
-        gateway: Gateway,
+        calls: Calls,
         context: RequestContext,
         name: str,
         password: str,
@@ -48,7 +48,8 @@ class Logins:
         Raises CallError. Its reason is UNAUTHENTICATED if the name or the password is wrong.
         """
         self._on_password(context.caller)
-        access = await gateway.view(context, lambda state: state.access, need=PUBLIC)
+        gateway = calls.gateway
+        access = await calls.view(context, lambda state: state.access, need=PUBLIC)
         # An unknown name is not logged, because it may be a password in the wrong field.
         record = partial(
             gateway.access_controller.audit.record,
@@ -65,18 +66,18 @@ class Logins:
                 or not name
             ):
                 token = await self._derived(gateway, context, access, name, password)
-                token = await self._issued(gateway, context, token, is_revocable=is_revocable)
+                token = await self._issued(calls, context, token, is_revocable=is_revocable)
         except BaseException as error:
             record(outcome_of(error))
             raise
         record(OK)
         return token
 
-    async def logout(self, gateway: Gateway, context: RequestContext) -> bool:
+    async def logout(self, calls: Calls, context: RequestContext) -> bool:
         """End the caller's login if it is revocable, and return whether it was."""
         if (digest := context.credential.revocable_login) is None:
             return False
-        await self._apply(gateway, context, EndLogin(digest))
+        await self._apply(calls, context, EndLogin(digest))
         return True
 
     async def _derived(
@@ -97,28 +98,25 @@ class Logins:
         return token.decode()
 
     async def _issued(
-        self, gateway: Gateway, context: RequestContext, derived: str, *, is_revocable: bool
+        self, calls: Calls, context: RequestContext, derived: str, *, is_revocable: bool
     ) -> str:
         """Store a login that must be able to end, and return its token. Others get `derived`."""
-        node, ttl_s = gateway.access_controller.node, self._limits.login_ttl_s
+        node, ttl_s = calls.gateway.access_controller.node, self._limits.login_ttl_s
         if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
             return derived
         token = new_token(LoginKind.REVOCABLE if is_revocable else LoginKind.TIMED)
         expires_unix_ms = node.unix_ms() + round(ttl_s * 1000) if ttl_s else 0
-        now = gateway.now()  # the password's check may have used up the default deadline
+        now = calls.gateway.now()  # the password's check may have used up the default deadline
         step = context._replace(received_at=now, timeout=context.remaining(now))
         command = AddLogin(token_digest(token.encode()), expires_unix_ms)
-        await self._apply(gateway, _bearing(step, derived.encode()), command)
+        await self._apply(calls, _bearing(step, derived.encode()), command)
         return token
 
-    async def _apply(
-        self, gateway: Gateway, context: RequestContext, command: LoginCommand
-    ) -> None:
+    async def _apply(self, calls: Calls, context: RequestContext, command: LoginCommand) -> None:
         """Submit a command, and once more after an unknown outcome, which a failover can cause."""
-        submit = partial(gateway.submit, context, command)
-        answer: Answer | RequestFailure = await future_of(submit)
+        answer = await calls.submit(context, command)
         if isinstance(answer, RequestFailure) and answer.outcome is Outcome.UNKNOWN:
-            again: Answer | RequestFailure = await future_of(submit)
+            again = await calls.submit(context, command)
             answer = again if isinstance(again, Answer) else answer
         if isinstance(answer, RequestFailure):
             raise failure_error(answer)

@@ -80,7 +80,7 @@ async def reconfigure(
     retry, gateway = Retry(calls, context, TRANSIENT, RETRY_FOR_S), calls.gateway
     with gateway.access_controller.audited(context, "ChangeMembers") as details:
         while True:
-            before = await gateway.view(context, lambda machine: admitted(machine.configuration))
+            before = await calls.view(context, lambda machine: admitted(machine.configuration))
             wanted = change(before)
             if isinstance(wanted, Refused):
                 raise refused_error(wanted)

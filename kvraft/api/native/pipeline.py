@@ -10,7 +10,6 @@ disconnected. A lock request gets a reply at each state change, and is answered 
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any
@@ -26,46 +25,39 @@ from kvraft.api.common.errors import (
 )
 from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, Unreadable
-from kvraft.api.execution.calls import (
+from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.executor import (
     AcquireCall,
-    Calls,
-    CommandCall,
-    OpenStreams,
+    Call,
+    Execution,
     ReadCall,
-    Send,
-    SlicedRead,
-    UnaryCall,
 )
-from kvraft.api.execution.gateway import GetState
 from kvraft.api.execution.methods import MethodSpec
 from kvraft.api.execution.traffic import (
-    OK,
     PIPELINE_KINDS,
     PIPELINE_SAMPLE,
     SLOW_S,
     Traffic,
-    end_of,
-    log_index,
 )
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.results import encode_result
 from kvraft.core.validation import not_within
 from kvraft.replica.credentials import Requirement
-from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.traits import TRAITS
+from kvraft.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
-Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]
+Begin = Callable[[Any], Call]
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
 """The types of calls that an overloaded node rejects without parsing them. Rejecting a call must be
 very cheap, or the node would have no time left for the writes that it has accepted.
 """
 MODEST_CALLS = 32
 """A stream may have this many unanswered calls even if all streams together have too many."""
-LARGE_REPLY_BYTES = 4 << 10
-"""The time spent on a message of replies is checked after each reply of this size."""
+REPLY_STEP_BYTES = 4 << 10
+"""A stream asks the scheduler whether it may continue after each such amount of replies."""
 _Reads = dict[tuple[ReadOptions, RequestContext, Requirement | None], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier. While access control
 is on, reads that could do without a barrier are also grouped by need, because a refusal takes one.
@@ -78,8 +70,6 @@ class Pipelines(OpenStreams):
         self.calls, self.traffic = calls, traffic
         self.begin: dict[str, Begin] = {}
         """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
-        self.slicing = asyncio.Lock()
-        """Makes streams with large messages take turns, one stream per event loop iteration."""
         self.unanswered = 0
         """Number of unanswered calls on all streams."""
         self.unanswered_limit = calls.limits.all_calls()
@@ -98,35 +88,20 @@ class Pipelines(OpenStreams):
         await self.run(PipelineStream(self, context, send), requests)
 
 
-@dataclass(slots=True, eq=False)
-class _Call:
+class _Call(Execution):
     """A pipelined call whose final reply has not been sent yet."""
 
+    __slots__ = ("call_id", "kind", "size")
     call_id: int
+    kind: str
+    """The call's field in `PipelineCall` and `PipelineReply`; empty if the field is unknown."""
     size: int
-    _stream: "PipelineStream"
-    began: float
-    kind: str = ""
-    work: UnaryCall[Any] | AcquireCall[Any] | None = None
-    outcome: Answer | RequestFailure | GetState | CallError | None = None
-    partial: kv_pb2.PipelineReply | None = None
-    """The incomplete reply of a long read that spans several event loop iterations."""
-    waiter: Waiter | None = None
-
-    def finish(self, outcome: Answer | RequestFailure | GetState | CallError | None) -> None:
-        """Record the call's outcome, and queue the call for a reply."""
-        self.outcome = outcome
-        stream = self._stream
-        if not stream.finished:  # the stream only needs to be woken for the first finished call
-            stream.news.set()
-        stream.finished.append(self)
-        if stream.writer is not None and isinstance(outcome, Answer):
-            stream.hold_result(self, outcome)
 
 
-def _finish(group: list[_Call], outcome: GetState | CallError) -> None:
-    for call in group:
-        call.finish(outcome)
+def _start_reads(reads: _Reads) -> None:
+    for (options, _, need), group in reads.items():
+        group[0].start_reads(group, options, need or ANY_USER)
+    reads.clear()
 
 
 class PipelineStream:
@@ -134,28 +109,29 @@ class PipelineStream:
 
     def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
         self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
-        self._begin, self._slicing, self._traffic = shared.begin, shared.slicing, shared.traffic
+        self._scheduler, self._slices = self._gateway.scheduler, shared.calls.slices
+        self._begin, self._traffic = shared.begin, shared.traffic
         self._context, self._shared = context, shared
         self._unanswered = Unanswered(shared.calls.buffers, send, self._held_bytes)
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
         self._open_bytes = self._counted = 0
-        self._followed: dict[int, Waiter] = {}
-        """Pending lock requests by call ID. Unlike other calls, they can get several replies."""
-        self.finished: deque[_Call] = deque()
-        """Finished calls whose reply has not been sent yet."""
+        self._followed: dict[int, _Call] = {}
+        """The lock requests and the incomplete long responses by call ID, which must be closed."""
+        self._ready: deque[_Call] = deque()
+        """The calls that may have a reply."""
         self._refused: list[int] = []
         """IDs of the calls that were rejected because of overload, before they started."""
         self._refusal: RequestFailure | None = None
         self._refusal_message = b""
         """The overload error as an encoded reply, shared by all rejected calls."""
-        self.news = asyncio.Event()
+        self._news = asyncio.Event()
         """Set when a reply is ready to be sent, or when the stream has stopped reading requests."""
         self._room = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
         self._end: CallError | None = None
         self._loop = asyncio.get_running_loop()
-        self.writer: asyncio.Task[Any] | None = None
+        self._writer: asyncio.Task[Any] | None = None
         """The task that is blocked sending a reply, or None."""
         self._waits_since = 0.0
         self._stall_timer: asyncio.TimerHandle | None = None
@@ -170,24 +146,23 @@ class PipelineStream:
         A CallError also closes the stream, but only after all started calls have been answered. The
         client can therefore treat every call without a reply as not applied.
         """
-        self._reader = reader = asyncio.create_task(self._read(requests))
+        self._reader = reader = self._shared.calls.spawn(partial(self._read, requests))
         # A done callback runs even if the task is cancelled before it starts.
-        reader.add_done_callback(lambda _: self.news.set())
+        reader.add_done_callback(lambda _: self._news.set())
         try:
             while self._has_work(reader):
-                if self.finished or self._refused:
+                if self._ready or self._refused:
                     response = self._replies()
-                    is_unfinished = bool(self.finished) or not response.replies
                     if response.replies:
                         await self._write(response)
                     del response
-                    if is_unfinished:
-                        await asyncio.sleep(0)
+                    if self._ready:
+                        await self._scheduler.pause(Priority.HEAVY)
                     continue
                 if reader.done() and not reader.cancelled():
                     reader.result()  # re-raise at once if the reader task has crashed
-                self.news.clear()
-                await self.news.wait()
+                self._news.clear()
+                await self._news.wait()
             if self._end is not None:
                 raise self._end
             await reader  # propagates any gRPC exception
@@ -195,29 +170,36 @@ class PipelineStream:
             reader.cancel()
             if self._stall_timer is not None:
                 self._stall_timer.cancel()
-            self.finished.clear()
+            self._ready.clear()
             self._refused.clear()
             self._open.clear()
             self._allowance()
-            for waiter in self._followed.values():
-                waiter.close()
+            for call in self._followed.values():
+                call.close()
 
     def _has_work(self, reader: asyncio.Task[None]) -> bool:
         """Return whether the stream still has replies to send, now or later.
 
         After an error, the stream waits for started calls, but not for queued lock requests.
         """
-        if self.finished or self._refused or self._open or not reader.done():
+        if self._ready or self._refused or self._open or not reader.done():
             return True
         return bool(self._followed) and self._end is None
 
     def _held_bytes(self) -> int:
         return self._open_bytes + CALL_BYTES * len(self._open)
 
-    def hold_result(self, call: _Call, answer: Answer) -> None:
+    def _on_ready(self, call: _Call) -> None:
+        if not self._ready:  # the stream only needs to be woken for the first call
+            self._news.set()
+        self._ready.append(call)
+        if self._writer is not None and isinstance(call.outcome, Answer):
+            self._hold_result(call)
+
+    def _hold_result(self, call: _Call) -> None:
         """Count a result that waits for the client. Only the leader shares it with the store."""
         if not self._gateway.is_leader:
-            call.size += (size := len(encode_result(answer.result)))
+            call.size += (size := len(encode_result(call.outcome.result)))
             self._open_bytes += size
             self._unanswered.update()
 
@@ -238,8 +220,7 @@ class PipelineStream:
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is overloaded."""
         if len(self._open) < self._allowance():
-            async with self._slicing:
-                await asyncio.sleep(0)
+            await self._scheduler.turn(Priority.HEAVY)
         while len(self._open) >= self._allowance():
             self._unanswered.update()
             self._room.clear()
@@ -271,139 +252,141 @@ class PipelineStream:
             self._end = self._end or error
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
-        limits, clock = self._limits, self._gateway.now
-        refused, overload = self._refused, self._gateway.overload
+        gateway, limits, should_yield = self._gateway, self._limits, self._scheduler.should_yield
+        refused, overload, on_ready = self._refused, gateway.overload, self._on_ready
         piped = self._traffic.piped
         count = len(message.calls)
         if not 0 < count <= limits.pipeline_batch:
             require(not_within("calls", count, limits.pipeline_batch))
-        size = message.ByteSize() // count
-        now = begun_at = clock()
+        size, now = message.ByteSize() // count, gateway.now()
         self._judge()
-        allowance, slice_s = self._allowance(), limits.pipeline_slice_ms / 1000
+        allowance = self._allowance()
         reads: _Reads = {}
+        contexts: dict[tuple[str, int], RequestContext] = {}
         try:
             for given in message.calls:
-                call_id = given.id
+                call_id, kind = given.id, given.WhichOneof("request") or ""
                 if call_id in self._open or call_id in self._followed:
                     raise invalid(f"call ID {call_id} is already in use by an unanswered call")
-                if overload is not None and (kind := given.WhichOneof("request")) in NEW_WORK:
+                if overload is not None and kind in NEW_WORK:
                     if overload is not self._refusal:
                         self._encode_refusal(overload)
                     refused.append(call_id)
                     piped[kind].ends[overload.reason.value] += 1
                     continue
-                if clock() - begun_at >= slice_s or len(self._open) >= allowance:
-                    self._begin_reads(reads)
-                    reads.clear()
+                if len(self._open) >= allowance or should_yield():
+                    _start_reads(reads)
+                    contexts.clear()  # a login can end during the pause
                     await self._pause()
-                    begun_at, overload = clock(), self._gateway.overload
-                    allowance = self._allowance()
+                    overload, allowance = gateway.overload, self._allowance()
+                if (context := contexts.get(key := (kind, given.timeout_ms))) is None:
+                    context = contexts[key] = self._context_of(*key, now)
+                call = _Call(gateway, self._slices, context, on_ready)
+                call.call_id, call.kind, call.size = call_id, kind, size
                 self._open.add(call_id)
                 self._open_bytes += size
-                call = _Call(call_id, size, self, now)
-                try:
-                    self._begin_one(call, given, now, reads)
-                except CallError as error:
-                    call.finish(error)
-                waiter = call.waiter
-                if call.outcome is not None or (waiter is not None and waiter.ended is not None):
-                    # Overload may be why this call finished at once, so check the load again.
-                    overload = self._gateway.overload
+                self._begin_one(call, given, reads)
+                if call.outcome is not None:  # overload may be why the call finished at once
+                    overload = gateway.overload
         finally:
-            self._begin_reads(reads)
+            _start_reads(reads)
             if refused:
-                self.news.set()
+                self._news.set()
 
-    def _begin_one(
-        self, call: _Call, given: kv_pb2.PipelineCall, now: float, reads: _Reads
-    ) -> None:
-        kind = given.WhichOneof("request")
-        if kind is None:
-            known = ", ".join(self._begin)
-            raise invalid(f"the call's request type is missing or unknown; expected one of {known}")
-        gateway, call.kind = self._gateway, kind
-        timeout = given.timeout_ms / 1000 if given.timeout_ms else None
-        own = self._context
-        name = self._traffic.piped[kind].name
-        credential = own.credential
+    def _context_of(self, kind: str, timeout_ms: int, now: float) -> RequestContext:
+        own, name = self._context, self._traffic.piped[kind].name
+        credential, timeout = own.credential, timeout_ms / 1000 or None
         if credential.login is not None and kind != "keep_alive":
-            credential = gateway.admitted(credential)  # only keepalives outlast a login
-        context = RequestContext(own.caller, own.cluster, now, timeout, (), credential, name)
-        call.work = work = self._begin[kind](getattr(given, kind))
-        if isinstance(work, CommandCall):
-            gateway.submit(context, work.command, call.finish)
-        elif isinstance(work, AcquireCall):
-            waiter = gateway.acquire(context, work.command, partial(call.finish, None))
-            call.waiter = self._followed[call.call_id] = waiter
-        else:
+            credential = self._gateway.admitted(credential)  # only keepalives outlast a login
+        return RequestContext(own.caller, own.cluster, now, timeout, (), credential, name)
+
+    def _begin_one(self, call: _Call, given: kv_pb2.PipelineCall, reads: _Reads) -> None:
+        """Start a write or a lock request now, or add a read to its group."""
+        if not (kind := call.kind):
+            known = ", ".join(self._begin)
+            call.fail(
+                invalid(f"the call's request type is missing or unknown; expected one of {known}")
+            )
+            return
+        try:
+            call.work = work = self._begin[kind](getattr(given, kind))
+        except CallError as error:
+            call.fail(error)
+            return
+        if isinstance(work, ReadCall):
             is_shared = (
-                work.options is LINEARIZABLE or gateway.access_controller.mode is not Mode.ON
+                work.options is LINEARIZABLE or self._gateway.access_controller.mode is not Mode.ON
             )
             need = None if is_shared else work.need
-            reads.setdefault((work.options, context, need), []).append(call)
-
-    def _begin_reads(self, reads: _Reads) -> None:
-        for (options, context, need), group in reads.items():
-            try:  # `_fill` checks the need of each read
-                done = partial(_finish, group)
-                self._gateway.read(context, options, done, len(group), need or ANY_USER)
-            except CallError as error:
-                _finish(group, error)
+            reads.setdefault((work.options, call.context, need), []).append(call)
+            return
+        if isinstance(work, AcquireCall):
+            self._followed[call.call_id] = call
+        call.start()
 
     def _replies(self) -> kv_pb2.PipelineResponse:
         response = kv_pb2.PipelineResponse()
-        left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
-        slice_s = self._limits.pipeline_slice_ms / 1000
-        while self.finished and left > 0:
-            call = self.finished.popleft()
-            if call.waiter is not None and not call.waiter.has_news:
-                continue  # the client already knows this lock request's current state
-            reply = call.partial or response.replies.add(id=call.call_id)
-            end = OK
-            try:
-                if not self._fill(reply, call):
-                    # Continue this read in a later loop iteration, after the other calls.
-                    call.partial = response.replies.pop() if call.partial is None else reply
-                    self.finished.append(call)
+        left = checked_at = self._limits.pipeline_reply_bytes
+        ready, replies, now = self._ready, response.replies, self._gateway.now()
+        while ready and left > 0:
+            call = ready.popleft()
+            if call.end is not None:
+                continue  # a lock request is queued once for each change of its state
+            left -= self._reply(call, replies, now)
+            if call.long is not None or checked_at - left >= REPLY_STEP_BYTES:
+                if self._scheduler.should_yield():
                     break
-            except CallError as error:
-                end = end_of(error)
-                reply.error.CopyFrom(status_of(error, self._gateway.endpoints()))
-            self._count(call, reply, end, now)
-            if call.partial is not None:
-                response.replies.append(call.partial)
-            left -= (size := reply.ByteSize())
-            if call.waiter is not None and not reply.more:
-                del self._followed[call.call_id]
-                call.waiter.close()
-            self._open.discard(call.call_id)
-            self._open_bytes -= call.size
-            call.size = 0
-            if size > LARGE_REPLY_BYTES and self._gateway.now() - now >= slice_s:
-                break
+                checked_at = left
         if self._refused and left > 0:
             self._write_refused(response, left)
         self._allowance()
         self._room.set()
         return response
 
-    def _count(self, call: _Call, reply: kv_pb2.PipelineReply, end: str, now: float) -> None:
+    def _reply(self, call: _Call, replies: Any, now: float) -> int:
+        """Add a call's next reply to a message, if the call has one, and return its size."""
+        reply = replies.add(id=(call_id := call.call_id))
+        into: Any = getattr(reply, call.kind, None)
+        try:
+            built = call.respond(into)
+        except CallError as error:
+            reply.error.CopyFrom(status_of(error, self._gateway.endpoints()))
+        else:
+            if built is None:
+                del replies[-1]
+                if call.long is not None:
+                    self._followed[call_id], call.long.is_held_back = call, self._is_writing
+                return 0
+            if built is not into:
+                into.MergeFromString(built.SerializeToString())
+        self._count(call, now)
+        if call.end is None:
+            reply.more = True
+        elif call_id in self._followed or call.long is not None:
+            self._followed.pop(call_id, call).close()
+        self._open.discard(call_id)
+        self._open_bytes -= call.size
+        call.size = 0
+        size: int = reply.ByteSize()
+        return size
+
+    def _is_writing(self) -> bool:
+        return self._writer is not None
+
+    def _count(self, call: _Call, now: float) -> None:
         """Record a call's latency at its first reply, and its outcome at its last reply."""
         method = self._traffic.piped[call.kind]
-        if call.waiter is None or not reply.more:
-            method.ends[end] += 1
+        if call.end is not None:
+            method.ends[call.end] += 1
         if call.call_id not in self._open:
             return
-        seconds = now - call.began
+        began = call.context.received_at
         method.untimed += 1
         if method.untimed == PIPELINE_SAMPLE:
             method.untimed = 0
-            method.seconds.add(seconds, PIPELINE_SAMPLE)
-        if seconds >= SLOW_S:
-            is_read = isinstance(call.work, ReadCall | SlicedRead)
-            index = None if is_read else log_index(call.outcome)
-            self._traffic.slow.add(method.name, call.began, now, index)
+            method.seconds.add(now - began, PIPELINE_SAMPLE)
+        if now - began >= SLOW_S:
+            self._traffic.slow.add(method.name, began, now, call.log_index())
 
     def _encode_refusal(self, refusal: RequestFailure) -> None:
         error = status_of(failure_error(refusal), self._gateway.endpoints())
@@ -419,28 +402,9 @@ class PipelineStream:
             reply.id = call_id
         del refused[:count]
 
-    def _fill(self, reply: kv_pb2.PipelineReply, call: _Call) -> bool:
-        """Write a call's result into its reply. Return False if a long read is not complete."""
-        work, outcome = call.work, call.outcome
-        if isinstance(outcome, CallError) or work is None:
-            assert isinstance(outcome, CallError), "a call without work has an error"
-            raise outcome
-        into = getattr(reply, call.kind)
-        if isinstance(work, AcquireCall):
-            assert call.waiter is not None, "it began"
-            reply.more = not work.write(into, call.waiter)
-            return True
-        if isinstance(work, CommandCall):
-            assert isinstance(outcome, (Answer, RequestFailure)), "a command has an answer"
-            work.write(into, outcome)
-            return True
-        assert callable(outcome), "a read gets access to the state"
-        # The state only gets newer after the read barrier, so a delayed read is still linearizable.
-        return work.write(into, outcome(work.need)) is not False
-
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
         stall_ms = self._limits.pipeline_stall_ms
-        self.writer = writer = asyncio.current_task()
+        self._writer = writer = asyncio.current_task()
         self._waits_since = self._loop.time()
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
@@ -452,11 +416,11 @@ class PipelineStream:
             text = f"closing the stream: the client has not read any reply for {stall_ms} ms"
             raise CallError(Reason.OVERLOAD, Outcome.UNKNOWN, text, limit=stall_ms) from None
         finally:
-            self.writer = None
+            self._writer = None
 
     def _check_stall(self) -> None:
         self._stall_timer = None
-        if self.writer is None:
+        if self._writer is None:
             return
         stall_s = self._limits.pipeline_stall_ms / 1000
         left = self._waits_since + stall_s - self._loop.time()
@@ -464,4 +428,4 @@ class PipelineStream:
             self._stall_timer = self._loop.call_later(left, self._check_stall)
         else:
             self._is_stalled = True
-            self.writer.cancel()
+            self._writer.cancel()

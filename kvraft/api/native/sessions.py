@@ -2,7 +2,8 @@
 
 from kvraft.api.common.errors import invalid, refused_error
 from kvraft.api.common.requests import identity_of
-from kvraft.api.execution.calls import Calls, CommandCall
+from kvraft.api.execution.calls import Calls
+from kvraft.api.execution.executor import CommandCall
 from kvraft.api.native.keys import (
     fill_cas,
     fill_delete,

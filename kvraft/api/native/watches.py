@@ -166,7 +166,7 @@ class WatchService:
                 response.next.revision = rest
             return response
 
-        return await self._gateway.view(context, page, need=wanted.need)
+        return await self.calls.view(context, page, need=wanted.need)
 
     def _response(self, message: Message, *, previous: bool) -> bytes:
         end = watch_pb2.WatchResponse(revision=message.revision)

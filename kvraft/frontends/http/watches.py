@@ -73,10 +73,10 @@ class Watches:
         Such a revision must come from another cluster. The watch would silently skip all changes up
         to that revision.
         """
-        gateway = self._services.gateway
-        if revision > gateway.revision:  # this node may lag, so ask the leader
+        calls = self._services.calls
+        if revision > calls.gateway.revision:  # this node may lag, so ask the leader
             options = ReadOptions(revision=revision)
-            await gateway.view(self._context(request), lambda _: None, options, need=ANY_USER)
+            await calls.view(self._context(request), lambda _: None, options, need=ANY_USER)
 
     def _context(self, request: Request) -> RequestContext:
         return self._rpcs.context(request, None, self._services.methods[WATCH].name)

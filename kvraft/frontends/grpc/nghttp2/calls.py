@@ -254,28 +254,38 @@ class _DataCall(_Call):
     def prepare(self) -> None:
         request, self._request, stream = self._request, None, self._stream
         if not stream.has_ended:
-            assert self._method.data is not None, "the router has checked this"
-            self._is_started, self._call = True, DataCall(self._method.data, stream.respond_soon)
+            data = self._method.data
+            assert data is not None, "the router has checked this"
+            self._is_started, self._call = (
+                True,
+                DataCall(
+                    data.gateway,
+                    data.slices,
+                    self._request_context,
+                    lambda _: stream.respond_soon(),
+                ),
+            )
             try:
-                self._call.prepare(request, self._request_context)
+                self._call.prepare(data, request)
             except Exception as error:  # noqa: BLE001
                 stream.end(self._status_of(error))
 
     def submit(self) -> None:
         if not self._stream.has_ended:
             try:
-                self._call.submit()
+                self._call.start()
             except Exception as error:  # noqa: BLE001
                 self._stream.end(self._status_of(error))
 
     def respond(self) -> None:
         try:
-            if self._stream.has_missed_turn:
-                self._stream.has_missed_turn = False
-                self._call.wait_for_turn()
-            elif (response := self._call.respond()) is None:
-                self._stream.is_large = self._call.is_large()
-                self._stream.retain(self._call.built_bytes() - self._stream.retained)
+            if (response := self._call.respond(self._method.response())) is None:
+                if (long := self._call.long) is not None:
+                    self._stream.is_large, long.is_held_back = (
+                        long.is_large,
+                        self._stream.is_held_back,
+                    )
+                    self._stream.retain(long.built_bytes - self._stream.retained)
             elif type(response) is EncodedResponse:
                 self._stream.reply_in_parts(response.parts)
             else:
@@ -284,7 +294,8 @@ class _DataCall(_Call):
             self._stream.end(self._status_of(error))
 
     def read_bytes(self) -> int | None:
-        return self._request_bytes if self._call.is_read() else None
+        is_read = callable(self._call.outcome)  # a read that has not failed
+        return self._request_bytes if is_read else None
 
     def close(self) -> None:
         if self._is_started:

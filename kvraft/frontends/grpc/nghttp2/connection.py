@@ -319,10 +319,10 @@ class Connection(asyncio.BufferedProtocol):
                 break
             if (call := stream.call) is None:
                 continue
-            if stream.is_large and self._unsent_large >= UNREAD_REPLY_BYTES:
-                self._waiting_large[stream], stream.has_missed_turn = None, True
+            if self.holds_back(stream):
+                self._waiting_large[stream] = None
             elif not has_room and (held := call.read_bytes()) is not None:
-                postponed[stream], stream.has_missed_turn = held, stream.is_large
+                postponed[stream] = held
                 self._postponed_bytes += held
             else:
                 call.respond()
@@ -362,6 +362,9 @@ class Connection(asyncio.BufferedProtocol):
         if self._blocked and self.engine.unsent() != self._unsent:
             for stream in tuple(self._blocked):
                 stream.update_unsent()
+
+    def holds_back(self, stream: Stream) -> bool:
+        return stream.is_large and self._unsent_large >= UNREAD_REPLY_BYTES
 
     def note_unsent(self, stream: Stream, before: int) -> None:
         self._unsent += stream.unsent - before

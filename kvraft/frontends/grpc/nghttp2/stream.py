@@ -83,6 +83,8 @@ class Link(Protocol):
 
     def respond_soon(self, stream: "Stream") -> None: ...
 
+    def holds_back(self, stream: "Stream") -> bool: ...
+
     def note_unsent(self, stream: "Stream", before: int) -> None: ...
 
     def reset_after_status(self, stream: "Stream") -> None: ...
@@ -106,7 +108,6 @@ class Stream:
         "deadline",
         "has_ended",
         "has_headers",
-        "has_missed_turn",
         "id",
         "is_large",
         "is_request_complete",
@@ -131,8 +132,6 @@ class Stream:
         self.is_unary = self.has_headers = self.has_ended = False
         self.is_large = False
         """Whether the call has a large response, behind which the other calls must not wait."""
-        self.has_missed_turn = False
-        """Whether a large response was postponed. All of these must not continue at once."""
         self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
@@ -204,6 +203,10 @@ class Stream:
         """Have `call.respond` called once the client has read the earlier responses."""
         if not self.has_ended:
             self._link.respond_soon(self)
+
+    def is_held_back(self) -> bool:
+        """Return whether a large response must wait until the client has read earlier ones."""
+        return self._link.holds_back(self)
 
     def send_headers(self, metadata: Metadata) -> None:
         if not self.has_ended:

@@ -192,7 +192,7 @@ async def test_the_token_that_is_derived_from_the_password_does_not_bypass_the_l
 async def test_before_cluster_version_6_a_login_lasts_until_the_upgrade(monkeypatch):
     async with node_with(TTL_S) as node:
         later = node.closed.node.machine.version + 1
-        for module in ("logins", "gateway"):
+        for module in ("native.logins", "execution.gateway"):
             monkeypatch.setattr(f"kvraft.api.{module}.LIFE_CYCLES_SINCE", later)
         secret = await node.login(revocable=True)
         node.unix_s += 2 * TTL_S

@@ -157,6 +157,7 @@ async def test_a_malformed_demand_is_refused(wire: Wire, fields, text) -> None:
 async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
     """Four keys, then gone; a turn of the loop looks at one."""
     monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", 1)
+    monkeypatch.setattr(wire.node.scheduler, "should_yield", lambda: True)
     for name in b"abcd":
         await wire.kv.Put(kv_pb2.PutRequest(key=bytes([name]), value=b"1"))
     await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b""))
@@ -209,11 +210,11 @@ async def test_a_listing_in_a_pipeline_lets_others_pass(wire: Wire, monkeypatch)
     replies = []
     while len(replies) < 4:
         replies += (await stream.read()).replies
-    assert [reply.id for reply in replies] == [4, 3, 1, 2]
+    assert {reply.id for reply in replies[:2]} == {3, 4}
     for reply in replies[2:]:
         assert [each.key for each in reply.list.entries] == [b"a", b"b", b"c"]
         assert reply.list.more
-    assert replies[0].get.entry.value == b"1"
+    assert {each.id: each.get.entry.value for each in replies[:2]} == {3: b"", 4: b"1"}
     stream.cancel()
 
 

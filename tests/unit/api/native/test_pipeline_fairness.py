@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import time
 from collections import Counter
 from typing import Any
 
@@ -11,19 +10,17 @@ import pytest
 from grpc_wire import Wire
 from scripted_node import ScriptedNode
 
-from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio
 
 
-@pytest.mark.parametrize("limits", [ServiceLimits()])
 async def test_costly_calls_of_one_message_begin_over_several_turns(
-    node: ScriptedNode, wire: Wire
+    node: ScriptedNode, wire: Wire, monkeypatch
 ) -> None:
     """1,024 transactions in one turn take 2.4 s, in which a leader is deposed."""
-    began_at, steps = time.monotonic(), itertools.count()
-    node.clock = lambda: began_at + next(steps) * 0.002
+    answers = itertools.cycle([False, False, False, True])
+    monkeypatch.setattr(node.scheduler, "should_yield", lambda: next(answers))
     turn, turns = 0, Counter[int]()
     submit = node.submit
 

@@ -10,7 +10,7 @@ from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.execution.calls import AcquireCall, CommandCall
+from kvraft.api.execution.executor import AcquireCall, CommandCall
 from kvraft.api.native.pipeline import NEW_WORK
 from kvraft.api.services import Services
 from kvraft.core.commands import Command, Outcome, Reason

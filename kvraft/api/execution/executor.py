@@ -1,0 +1,240 @@
+"""The executor, which runs every read and write from its start to its response.
+
+A handler describes the work as a call object. A unary call, a pipeline, a keepalive stream and a
+handler's task all run that object as an `Execution`, and differ only in how they send the response.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.needs import ADMIN, PUBLIC
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.execution.gateway import Gateway, GetState
+from kvraft.api.execution.long_responses import LongResponse, SliceQueue
+from kvraft.api.execution.traffic import OK, end_of, log_index
+from kvraft.core.commands import Acquire, Command, Outcome, Reason
+from kvraft.core.layouts import value
+from kvraft.core.machine import StateMachine
+from kvraft.replica.credentials import Requirement
+from kvraft.replica.locks import Waiter
+from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.retries import Cancellable
+
+Into = TypeVar("Into")
+
+# -- Calls: the work for the node, and the function that writes the response
+
+
+@value
+class CommandCall(Generic[Into]):
+    """A call that submits a command to the Raft log."""
+
+    command: Command
+    write: Callable[[Into, Answer | RequestFailure], LongResponse | None]
+    """Fills in the response, or returns a long response that replaces it."""
+
+
+@value
+class ReadCall(Generic[Into]):
+    """A call that reads the state machine, with the consistency given by `options`."""
+
+    write: Callable[[Into, StateMachine], LongResponse | None]
+    """Fills in the response, or returns a long response that replaces it."""
+    options: ReadOptions = LINEARIZABLE
+    need: Requirement = ADMIN
+    """What the caller needs in the state that `write` gets."""
+
+
+@value
+class AcquireCall(Generic[Into]):
+    """A call that acquires locks. It gets a response whenever its lock request changes state."""
+
+    command: Acquire
+    write: Callable[[Into, Waiter], bool]
+    """Puts the lock request's state into a response, and returns whether that state is final."""
+
+
+UnaryCall = CommandCall[Into] | ReadCall[Into]
+Call = CommandCall[Any] | ReadCall[Any] | AcquireCall[Any]
+
+
+def long_read(response: LongResponse, options: ReadOptions, need: Requirement) -> ReadCall[Any]:
+    """Return a read whose response is always a long response."""
+    return ReadCall(lambda _response, _machine: response, options, need)
+
+
+# -- Running a call
+
+
+def _ignore(_execution: object) -> None:
+    pass
+
+
+class Execution:
+    """Runs one call. Its owner sets `work`, and then calls `start`, `respond` and `close`.
+
+    A response is built only on request, so that the owner can delay it while the client is not
+    reading. A delayed read is still linearizable, because the state only gets newer.
+    """
+
+    __slots__ = (
+        "_gateway",
+        "_on_ready",
+        "_pending",
+        "_slices",
+        "context",
+        "end",
+        "long",
+        "outcome",
+        "work",
+    )
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        slices: SliceQueue,
+        context: RequestContext,
+        on_ready: Callable[[Any], None] = _ignore,
+    ) -> None:
+        """`on_ready` gets this object whenever `respond` should be called."""
+        self._gateway, self._slices, self._on_ready = gateway, slices, on_ready
+        self.context = context
+        self.work: Call | None = None
+        self.outcome: Any = None
+        """A command's result, a read's `GetState`, a lock request's `Waiter`, or a CallError."""
+        self.long: LongResponse | None = None
+        self.end: str | None = None
+        """The call's metric label, once `respond` has returned the last response or has failed."""
+        self._pending: Cancellable | None = None
+
+    def start(self) -> None:
+        """Pass the work, if there is any, to the node. `respond` raises any CallError."""
+        gateway, work = self._gateway, self.work
+        try:
+            if isinstance(work, CommandCall):
+                self._pending = gateway.submit(self.context, work.command, self.finish)
+            elif isinstance(work, ReadCall):
+                gateway.read(self.context, work.options, self.finish, 1, work.need)
+            elif work is not None:
+                self.outcome = gateway.acquire(self.context, work.command, self._notify)
+        except CallError as error:
+            self.fail(error)
+
+    def start_reads(
+        self, reads: Sequence["Execution"], options: ReadOptions, need: Requirement
+    ) -> None:
+        """Start reads that have this call's context, with one read barrier for all of them.
+
+        The need of each read is still checked before its response is built.
+        """
+
+        def finish(outcome: GetState | CallError) -> None:
+            for each in reads:
+                each.finish(outcome)
+
+        try:
+            self._gateway.read(self.context, options, finish, len(reads), need)
+        except CallError as error:
+            finish(error.with_traceback(None))
+
+    def finish(self, outcome: Answer | RequestFailure | GetState | CallError) -> None:
+        self.outcome = outcome
+        self._on_ready(self)
+
+    def fail(self, error: CallError) -> None:
+        """End a call that has not started. `respond` raises the error."""
+        self.finish(error.with_traceback(None))  # the traceback would keep the request alive
+
+    def _notify(self) -> None:
+        self._on_ready(self)
+
+    def respond(self, into: Any) -> Any:
+        """Return the next response or raise CallError; return None to wait for `on_ready`.
+
+        The response is the empty message `into` after it was filled in. Only a long response is
+        another message, or an `EncodedResponse`. Further responses follow while `end` is None.
+        """
+        work, outcome = self.work, self.outcome
+        if outcome is None:
+            return None
+        try:
+            if self.long is not None:
+                return self._continue(self.long)
+            if work is None or isinstance(outcome, CallError):
+                raise outcome
+            if isinstance(work, CommandCall):
+                long = work.write(into, outcome)
+            elif isinstance(work, ReadCall):
+                long = work.write(into, outcome(work.need))
+            else:
+                return self._report(work, into, outcome)
+            if long is not None:
+                return self._begin(long)
+        except CallError as error:
+            is_applied = self.long is not None and isinstance(work, CommandCall)
+            failure = _unknown_after(error) if is_applied else error
+            self.end = end_of(failure)
+            raise failure from None
+        self.end = OK
+        return into
+
+    def _report(self, work: AcquireCall[Into], into: Into, waiter: Waiter) -> Into | None:
+        if not waiter.has_news:
+            return None
+        if work.write(into, waiter):
+            self.end = OK
+        return into
+
+    def _begin(self, long: LongResponse) -> Any:
+        self.long = long
+        if isinstance(self.work, ReadCall):
+            long.begin(partial(self.outcome, self.work.need), self._slices, self._notify)
+            return self._continue(long)
+
+        def begin(get_state: GetState) -> None:
+            long.begin(get_state, self._slices, self._notify)
+            self._notify()
+
+        # Fences applied only to the write, and `apply` has authorized all that the response shows.
+        self._gateway.read(self.context._replace(metadata=()), long.options, begin, 1, PUBLIC)
+        return None
+
+    def _continue(self, long: LongResponse) -> Any:
+        response = long.take()
+        if long.is_complete:
+            self.end = OK
+        return response
+
+    async def response(self, response_type: Callable[[], Any]) -> Any:
+        """Wait for the next response in a task. This replaces `on_ready`."""
+        ready = asyncio.Event()
+        self._on_ready = lambda _: ready.set()
+        while (response := self.respond(response_type())) is None:
+            await ready.wait()
+            ready.clear()
+        return response
+
+    def log_index(self) -> int | None:
+        """Return the log index of a write, which is 0 if it is unknown; None for a read."""
+        is_read = self.work is None or isinstance(self.work, ReadCall)
+        return None if is_read else log_index(self.outcome)
+
+    def close(self) -> None:
+        """Free the call. A write in flight can still be applied, but the node stops retrying it."""
+        if self.outcome is None and self._pending is not None:
+            self._pending.cancel()
+        elif self.long is not None:
+            self.long.close()
+        elif isinstance(self.outcome, Waiter):
+            self.outcome.close()
+        self.work = self.outcome = self._pending = None
+
+
+def _unknown_after(error: CallError) -> CallError:
+    """Report an unknown outcome: any other error would say that the write had no effect."""
+    text = f"the write was applied, but its response could not be built: {error.message}"
+    return CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
