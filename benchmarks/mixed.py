@@ -162,19 +162,22 @@ class _Load:
             ),
             "TLS handshakes": (32, self._connect),
         }
-        async with asyncio.timeout(self._sizes.mixed_s + CALL_S), asyncio.TaskGroup() as group:
+        end = time.monotonic() + self._sizes.mixed_s + CALL_S
+        async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._repeat(name, work))
                 for name, (callers, work) in kinds.items()
                 for _ in range(callers)
             ]
             await asyncio.sleep(self._sizes.mixed_s)
-            while kinds.keys() - self._done.keys():  # noqa: ASYNC110 - counters have no event
+            while (missing := kinds.keys() - self._done.keys()) and time.monotonic() < end:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
             for task in tasks:
                 task.cancel()
         for channel in self._channels:
             await channel.close()
+        if missing:
+            raise ClusterError(f"never completed: {', '.join(missing)}; {dict(self._done)}")
         return self._done
 
     def _channel(self) -> grpc.aio.Channel:
@@ -190,6 +193,8 @@ class _Load:
             except grpc.aio.AioRpcError as error:  # an overloaded node may refuse work
                 self._done[f"{name} with {error.code().name}"] += 1
                 await asyncio.sleep(POLL_S)
+            except ConnectionError:  # an overloaded node serves the newest handshakes first
+                self._done[f"{name} with a timeout"] += 1
 
     async def _change(self) -> None:
         await self._client.put("watched", VALUE)

@@ -64,6 +64,7 @@ FEW_TASKS: Final = 8
 """Number of tasks that an iteration wakes in a class, in addition to twice as many as found time
 in the last iteration. Strangers get no more than this, because their steps cause work afterwards.
 """
+_ALWAYS_IN_USE: Final = len((Priority.CONSENSUS, Priority.LIGHT))
 
 
 class ClassUsage(NamedTuple):
@@ -108,6 +109,8 @@ class Scheduler:
         self._light.left_s = budget_s
         self._strangers = self._classes[Priority.STRANGER]
         self._background = self._classes[Priority.BACKGROUND]
+        self._in_use = self._classes[:_ALWAYS_IN_USE]
+        """The classes that an iteration visits, in order: those with work or debt."""
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
@@ -121,7 +124,10 @@ class Scheduler:
         A long step works until `should_yield`, and then queues itself again. It continues in a
         later iteration.
         """
-        self._classes[priority].steps.append((step, self._clock()))
+        own = self._classes[priority]
+        own.steps.append((step, self._clock()))
+        if own not in self._in_use:
+            self._use(own)
         if not self._is_scheduled:
             self._schedule()
 
@@ -163,6 +169,8 @@ class Scheduler:
         """Wait for a slice in a later iteration. The slice ends when the task next waits."""
         own, woken = self._classes[priority], asyncio.Event()
         own.tasks[woken] = queued_at = self._clock()
+        if own not in self._in_use:
+            self._use(own)
         if not self._is_scheduled:
             self._schedule()
         try:
@@ -242,6 +250,9 @@ class Scheduler:
             running.left_s -= took_s
         self._running, self._since = to, now
 
+    def _use(self, own: _Class) -> None:
+        self._in_use = [each for each in self._classes if each is own or each in self._in_use]
+
     def _schedule(self) -> None:
         self._is_scheduled = True
         self._call_soon(self._iterate)
@@ -249,23 +260,28 @@ class Scheduler:
     def _iterate(self) -> None:
         if self._running is not None:
             self._switch(None)
-        light = self._light
-        light.left_s = self._budget_s
-        for each in self._classes[Priority.HEAVY :]:
-            if each.left_s < each.share_s:  # the limit on debt excuses a pause of the process
-                each.left_s = each.share_s - min(max(-each.left_s, 0.0), self._budget_s)
-            if each.steps or each.tasks:
-                light.left_s -= each.share_s
+        self._light.left_s = self._budget_s
+        if len(self._in_use) > _ALWAYS_IN_USE:
+            self._give_shares()
         try:
-            for each in self._classes:
+            for each in self._in_use:
                 if each.steps and each.left_s > 0 and not each.is_resting:
                     self._run_steps(each)
         finally:  # an exception in one step must not stop the others
             self._prepare_next()
 
+    def _give_shares(self) -> None:
+        for each in self._in_use[_ALWAYS_IN_USE:]:
+            # The limit on debt excuses a pause of the process.
+            each.left_s = each.share_s - min(max(-each.left_s, 0.0), self._budget_s)
+            if each.steps or each.tasks:
+                self._light.left_s -= each.share_s
+            elif each.left_s == each.share_s:
+                self._in_use.remove(each)
+
     def _prepare_next(self) -> None:
         self._is_scheduled = is_pending = False
-        for each in self._classes:
+        for each in self._in_use:
             if (each.steps or each.tasks) and not each.is_resting:
                 is_pending = True
                 if each.tasks and each.left_s > 0:

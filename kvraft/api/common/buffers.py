@@ -119,8 +119,8 @@ class Unanswered:
         self._budget.record(self, self._size())
         try:
             await self._send(response)
-            if self._is_evicted:
-                await asyncio.sleep(0)  # delivers the cancellation
+            if self._is_evicted and writer is not None and writer.cancelling():
+                await asyncio.Event().wait()  # the pending cancellation ends this at once
         except asyncio.CancelledError:
             if not self._is_evicted or writer is None or writer.uncancel():
                 raise

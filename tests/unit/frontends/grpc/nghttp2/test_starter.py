@@ -9,7 +9,7 @@ from scheduling import loop_scheduler
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2.starter import BATCH_BYTES, BATCH_CALLS, Starter
-from kvraft.v1 import kv_pb2
+from kvraft.v1 import cluster_pb2, kv_pb2
 
 pytestmark = pytest.mark.asyncio
 
@@ -76,3 +76,20 @@ async def test_a_failure_in_any_stage_ends_only_its_own_call(frames, status):
         client.send(put(1) + frames + put(5))
         assert [(await client.reply(stream)).status for stream in (1, 3, 5)] == [0, status, 0]
         assert submitted(served) == [1, 5]
+
+
+async def test_a_call_that_needs_a_task_does_not_overtake_a_write_on_a_busy_node():
+    """etcd's Unlock is such a call, and must follow the writes of the lock's holder."""
+    async with serving() as served:
+        client = await served.connect()
+        guard = cluster_pb2.GuardPrefixRequest(guard={"prefix": b"p/", "lock": b"lock"})
+        client.send(put(1))
+        await client.reply(1)
+        served.node.scheduler.reserve(1.0)
+
+        client.send(put(3) + h2.call(5, "ClusterService/GuardPrefix", guard))
+        for stream in 3, 5:
+            await client.reply(stream)
+
+        kinds = [type(command).__name__ for command, _ in served.node.submitted]
+        assert kinds == ["Put", "Put", "GuardPrefix"]
