@@ -15,7 +15,7 @@ from steady_loop import steady
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.gateway import future_of
 from kvraft.api.services import Services
 from kvraft.core.access_commands import (
     RECOVERY,

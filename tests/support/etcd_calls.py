@@ -7,7 +7,7 @@ from math import inf
 import grpc.aio
 import pytest
 
-from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.gateway import future_of
 from kvraft.core.commands import Command
 from kvraft.core.results import Refused
 from kvraft.replica.outcomes import Answer

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import closing
-from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
@@ -12,7 +11,7 @@ from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.execution.executor import Call, CommandCall, Execution, ReadCall
-from kvraft.api.execution.gateway import Gateway
+from kvraft.api.execution.gateway import Gateway, future_of
 from kvraft.api.execution.long_responses import SliceQueue
 from kvraft.api.execution.traffic import CURRENT
 from kvraft.core.commands import Command
@@ -27,18 +26,6 @@ R = TypeVar("R", bound=Result)
 T = TypeVar("T")
 Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
-
-
-def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
-    """Call `start` with a callback, and return a future for the value passed to the callback."""
-    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-    start(partial(_settle, future))
-    return future
-
-
-def _settle(future: "asyncio.Future[T]", outcome: T) -> None:
-    if not future.done():  # the client may have cancelled the call
-        future.set_result(outcome)
 
 
 async def granted(start: Callable[[Callable[[T | RequestFailure], None]], object]) -> T:

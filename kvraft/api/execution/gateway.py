@@ -44,6 +44,18 @@ _OFF: Final = Mode.OFF
 _LOCAL: Final = ReadOptions(serializable=True)
 
 
+def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
+    """Call `start` with a callback, and return a future for the value passed to the callback."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    start(partial(_settle, future))
+    return future
+
+
+def _settle(future: "asyncio.Future[T]", outcome: T) -> None:
+    if not future.done():  # the client may have cancelled the call
+        future.set_result(outcome)
+
+
 class GetState(Protocol):
     def __call__(self, need: Requirement | None = None, /) -> StateMachine:
         """Return the state machine for an immediate read, or raise the read's error.
@@ -180,32 +192,17 @@ class Gateway:
 
         self._attempts.read_barrier(deadline, confirmed, reads)
 
-    async def view(
-        self,
-        context: RequestContext,
-        view: Callable[[StateMachine], T],
-        options: ReadOptions = LINEARIZABLE,
-        *,
-        need: Requirement | None = None,
-    ) -> T:
-        """Wait until the state is fresh enough for the read, then return `view(state)`."""
-        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-
-        def ready(get_state: GetState) -> None:
-            if future.done():  # the client has cancelled the call
-                return
-            try:
-                future.set_result(view(get_state()))
-            except Exception as error:  # noqa: BLE001 - fail this call, not the node
-                future.set_exception(error)
-
-        self.read(context, options, ready, 1, need)
-        return await future
+    async def _wait(self, context: RequestContext, options: ReadOptions, need: Requirement) -> None:
+        """Wait until the state is fresh enough for a read; raise CallError if the read fails."""
+        get_state: GetState = await future_of(
+            lambda done: self.read(context, options, done, 1, need)
+        )
+        get_state()
 
     async def until_serving(self, context: RequestContext) -> None:
         """Wait until the node may serve its local state; raise CallError if that takes too long."""
         if not self._serves_locally():
-            await self.view(context, lambda _: None, _LOCAL, need=PUBLIC)
+            await self._wait(context, _LOCAL, PUBLIC)
 
     async def catch_up(self, context: RequestContext) -> None:
         """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
@@ -216,7 +213,7 @@ class Gateway:
             left = min(FRESH_STATE_WAIT_S, context.remaining(self.now()) or inf)
             brief = context._replace(received_at=self.now(), timeout=left)
             with suppress(CallError):
-                await self.view(brief, lambda _: None, need=PUBLIC)
+                await self._wait(brief, LINEARIZABLE, PUBLIC)
 
     async def watch(
         self,
@@ -231,30 +228,19 @@ class Gateway:
 
         The watch ends as soon as the caller may no longer read all of its keys.
         """
-        opened: list[Watcher] = []
         need, permit = spec.need(), self.access_controller.permit(context)
-
-        def open_watch(_state: object = None) -> None:
-            outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
-            if isinstance(outcome, RequestFailure):
-                raise failure_error(outcome)
-            if isinstance(outcome, WatchEnd):
-                raise self.watch_error(outcome)
-            opened.append(outcome)
-
-        if start is not None:
+        if start is None:
+            await self._wait(context, LINEARIZABLE, need)
+        else:
             await self.until_serving(context)
             await self.access_controller.require(context, need)
             self.access_controller.check_local(context, need)
-            open_watch()
-            return opened[0]
-        try:
-            await self.view(context, open_watch, need=need)
-        except BaseException:  # the call may be cancelled after the watch was opened
-            for watcher in opened:
-                watcher.close()
-            raise
-        return opened[0]
+        outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
+        if isinstance(outcome, RequestFailure):
+            raise failure_error(outcome)
+        if isinstance(outcome, WatchEnd):
+            raise self.watch_error(outcome)
+        return outcome
 
     def acquire(
         self, context: RequestContext, command: Acquire, notify: Callable[[], None]

@@ -10,7 +10,8 @@ from kvraft.api.access.audit import OK, Event, outcome_of
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.requests import ReadOptions, is_serializable
-from kvraft.api.execution.calls import Calls, Send, future_of, granted
+from kvraft.api.execution.calls import Calls, Send, granted
+from kvraft.api.execution.gateway import future_of
 from kvraft.api.monitoring.health import READ_S
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import BackupReader, Node

@@ -9,7 +9,7 @@ from grpc_wire import FRONTENDS
 from http_node import serving
 
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.gateway import future_of
 from kvraft.core.commands import Acquire, GuardPrefix, SetInvariant
 from kvraft.core.results import Refused
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc

@@ -132,7 +132,7 @@ async def test_an_unreadable_request_for_a_backup_is_invalid(wire: Wire) -> None
     assert (await failing(call.read())).info.reason == "INVALID"
 
 
-async def test_a_watch_that_is_cancelled_as_it_opens_is_closed(node) -> None:
+async def test_a_watch_that_is_cancelled_after_its_barrier_is_not_left_open(node) -> None:
     gateway, spec = Services(node).gateway, WatchSpec(Kind.KEY, b"k", None, False, False, False)
     context, node.hold = gateway.context("test", None, None), True
     opening = asyncio.create_task(
@@ -140,7 +140,6 @@ async def test_a_watch_that_is_cancelled_as_it_opens_is_closed(node) -> None:
     )
     await node.until_held(1)
     node.release()
-    assert len(node.watches) == 1
     opening.cancel()
 
     with pytest.raises(asyncio.CancelledError):

@@ -11,7 +11,7 @@ from grpc_wire import Frontend, Wire, failing, failure_of
 from scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.execution.calls import future_of
+from kvraft.api.execution.gateway import future_of
 from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import Services
 from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
