@@ -55,7 +55,7 @@ class Admission(Protocol):
         only after another connection has been evicted.
         """
 
-    def is_crowding(self, descriptor: int) -> bool:
+    def is_over_share(self, descriptor: int) -> bool:
         """Return whether a connection's handshake should wait for those of other connections."""
 
     def forget(self, descriptor: int) -> None:
@@ -215,18 +215,18 @@ class ClientListener:
             address = "{}:{}".format(*sock.getpeername())
         return self._admission.admit(sock.fileno(), address, sock.evict, is_full=is_full)
 
-    def _is_crowding(self, sock: _Socket) -> bool:
-        return self._admission is not None and self._admission.is_crowding(sock.fileno())
+    def _is_over_share(self, sock: _Socket) -> bool:
+        return self._admission is not None and self._admission.is_over_share(sock.fileno())
 
     async def _attach(self, sock: _Socket) -> None:
         """Give a socket its transport, which sets TCP_NODELAY and closes the socket in the end."""
         connect = self._connect
         if self._acceptor is not None:
-            established, is_crowding = (
+            established, is_over_share = (
                 partial(self._established, sock),
-                partial(self._is_crowding, sock),
+                partial(self._is_over_share, sock),
             )
-            connect = partial(TlsHandshake, self._acceptor, established, is_crowding)
+            connect = partial(TlsHandshake, self._acceptor, established, is_over_share)
         try:
             transport, _ = await asyncio.get_running_loop().connect_accepted_socket(connect, sock)
         except OSError:  # the client has disconnected

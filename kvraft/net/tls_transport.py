@@ -51,7 +51,7 @@ class TlsAcceptor:
     handshake_s: float
     """Time allowed for a handshake, excluding the time for which the client waits for the node."""
     queues: tuple[HandshakeQueue, HandshakeQueue]
-    """The waiting handshakes of ordinary clients, and those of crowding strangers."""
+    """The waiting handshakes of ordinary clients, and those of strangers over their share."""
     failed: Callable[[str, ssl.SSLError], None]
     """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
@@ -66,10 +66,10 @@ class TlsHandshake(asyncio.BufferedProtocol):
         self,
         acceptor: TlsAcceptor,
         established: Callable[["TlsTransport"], None],
-        is_crowding: Callable[[], bool] = bool,
+        is_over_share: Callable[[], bool] = bool,
     ) -> None:
-        """While `is_crowding` returns True, the handshakes of other clients go first."""
-        self._acceptor, self._is_crowding = acceptor, is_crowding
+        """While `is_over_share` returns True, the handshakes of other clients go first."""
+        self._acceptor, self._is_over_share = acceptor, is_over_share
         self._established = established
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session: ssl.SSLObject | None = None
@@ -105,7 +105,9 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._left_s = self._timer.when() - asyncio.get_running_loop().time()
             self._timer.cancel()
             self._timer = None
-            self._acceptor.queues[self._is_crowding()].add(self._step, is_started=self._is_answered)
+            self._acceptor.queues[self._is_over_share()].add(
+                self._step, is_started=self._is_answered
+            )
 
     def eof_received(self) -> bool:
         """Stay open only if the queued input may hold the end of the handshake, and a request."""

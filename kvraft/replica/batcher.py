@@ -320,14 +320,14 @@ class Batcher:
     def clear_overload(self) -> None:
         self.overloaded = None
 
-    def refuse_queued(self, denied: RequestFailure) -> None:
-        """Fail all unproposed commands with `denied`, whose outcome must be NOT_APPLIED."""
+    def refuse_queued(self, failure: RequestFailure) -> None:
+        """Fail all unproposed commands with `failure`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
         self._may_gather, self.overloaded = True, None
         for waiting in refused:
-            self._finish(waiting, denied)
+            self._finish(waiting, failure)
 
     def _refusal(self, ahead: int) -> RequestFailure:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
@@ -336,10 +336,12 @@ class Batcher:
             f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
         )
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
-        denied = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
+        failure = RequestFailure(
+            Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms
+        )
         if ahead >= self._congestion.room:
-            self.overloaded = denied
-        return denied
+            self.overloaded = failure
+        return failure
 
     def _take(self, now: float) -> list[_Waiting]:
         limits, size, cost = self._limits, 0, 0
@@ -392,9 +394,9 @@ class Batcher:
 
     def _answer(self, batch: list[_Waiting], outcome: Applied | Failure) -> None:
         if isinstance(outcome, Failure):
-            denied = proposal_failed(outcome)
+            failure = proposal_failed(outcome)
             for waiting in batch:
-                self._finish(waiting, denied)
+                self._finish(waiting, failure)
             return
         applied = outcome.result
         assert isinstance(applied, AppliedBatch), "apply answers with a batch"

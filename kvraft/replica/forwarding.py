@@ -33,7 +33,7 @@ VERSION = 1
 class _Kind(IntEnum):
     FORWARD = 1
     ANSWER = 2
-    DENIED = 3
+    FAILURE = 3
     HASH = 4
     ROOM = 5
     REPORT = 6  # added in cluster version 4
@@ -163,7 +163,7 @@ def _encode_report(report: Report, *, with_codes: bool) -> bytes:
 
 def _encode_reply(request_id: int, outcome: Answer | RequestFailure) -> bytes:
     if isinstance(outcome, RequestFailure):
-        return _encode_denied(request_id, outcome)
+        return _encode_failure(request_id, outcome)
     head = _ANSWER_HEAD.pack(_Kind.ANSWER, VERSION, request_id, outcome.revision, outcome.index)
     if outcome.denial is None:
         return head + encode_result(outcome.result)
@@ -173,13 +173,13 @@ def _encode_reply(request_id: int, outcome: Answer | RequestFailure) -> bytes:
     return b"".join((front, why, needs, head, encode_result(outcome.result)))
 
 
-def _encode_denied(request_id: int, denied: RequestFailure) -> bytes:
-    reason = f"{denied.reason}/{denied.outcome}".encode()
-    text = str(denied).encode()[:4096]  # the text includes the error's advice to the client
-    leader = (denied.leader or "").encode()
-    retry = -1 if denied.retry_after_ms is None else denied.retry_after_ms
+def _encode_failure(request_id: int, failure: RequestFailure) -> bytes:
+    reason = f"{failure.reason}/{failure.outcome}".encode()
+    text = str(failure).encode()[:4096]  # the text includes the error's advice to the client
+    leader = (failure.leader or "").encode()
+    retry = -1 if failure.retry_after_ms is None else failure.retry_after_ms
     head = _DENIED_HEAD.pack(
-        _Kind.DENIED, VERSION, request_id, retry, len(reason), len(text), len(leader)
+        _Kind.FAILURE, VERSION, request_id, retry, len(reason), len(text), len(leader)
     )
     return head + reason + text + leader
 
@@ -206,8 +206,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one 
             _, _, request_id, revision, index = _ANSWER_HEAD.unpack_from(data)
             result = decode_result(data[_ANSWER_HEAD.size :])
             return ForwardReply(request_id, Answer(result, revision, index))
-        case _Kind.DENIED | _Kind.ANSWER_WITH_DENIAL:
-            return _decode_denied(data) if kind == _Kind.DENIED else _decode_denial(data)
+        case _Kind.FAILURE | _Kind.ANSWER_WITH_DENIAL:
+            return _decode_failure(data) if kind == _Kind.FAILURE else _decode_denial(data)
         case _Kind.HASH:
             _, _, nonce, index, revision, size = _HASH_HEAD.unpack_from(data)
             digest = data[_HASH_HEAD.size :]
@@ -267,7 +267,7 @@ def _decode_denial(data: bytes) -> ForwardReply:
     return ForwardReply(reply.request_id, replace(reply.outcome, denial=denial))
 
 
-def _decode_denied(data: bytes) -> ForwardReply:
+def _decode_failure(data: bytes) -> ForwardReply:
     _, _, request_id, retry, reason_size, text_size, leader_size = _DENIED_HEAD.unpack_from(data)
     at = _DENIED_HEAD.size
     if len(data) != at + reason_size + text_size + leader_size:
@@ -276,10 +276,10 @@ def _decode_denied(data: bytes) -> ForwardReply:
     at += reason_size
     text = data[at : at + text_size].decode(errors="replace")
     leader = data[at + text_size :].decode()
-    denied = RequestFailure(
+    failure = RequestFailure(
         Reason(reason), Outcome(outcome), text, leader or None, None if retry < 0 else retry
     )
-    return ForwardReply(request_id, denied)
+    return ForwardReply(request_id, failure)
 
 
 # -- Responses to followers
@@ -433,9 +433,9 @@ class Forwarder:
                 self._give_up(peer, text)
 
     def _give_up(self, peer: str, text: str) -> None:
-        denied = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        failure = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
         lost = [sent for sent in self._sent.values() if sent.peer == peer]
-        self._finish(lost, denied)
+        self._finish(lost, failure)
 
     def expire(self, now: float) -> None:
         self._finish(self.deadlines.take_due(now), late_proposed())

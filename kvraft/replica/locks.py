@@ -320,9 +320,9 @@ class LockHub:
         `submit` replaces the plain submission in the name of the permit's user. The stream ends if
         that user loses the right to the locks while the request is waiting.
         """
-        denied = self._denied(command)
-        if denied is not None:
-            return denied
+        failure = self._rejection(command)
+        if failure is not None:
+            return failure
         if not self._waiters:
             self._attach_at = self._alarm.now() + self._attach_period_s()
         waiter = Waiter(self, command, on_news, permit)
@@ -408,7 +408,7 @@ class LockHub:
 
     # -- internal methods
 
-    def _denied(self, command: Acquire) -> RequestFailure | None:
+    def _rejection(self, command: Acquire) -> RequestFailure | None:
         if self._stopped is not None:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self._limits.lock_streams

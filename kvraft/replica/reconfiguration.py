@@ -75,19 +75,19 @@ class Reconfiguration:
         status, present = self._consensus.status(), machine.configuration
         is_next = wanted.generation == present.generation + 1
         is_free = self._may_change() and members.admitted(present) == present
-        denied = self._unsafe(machine, wanted, status) if is_next and is_free else BUSY
+        failure = self._unsafe(machine, wanted, status) if is_next and is_free else BUSY
 
-        def handed(denied: RequestFailure | None) -> None:
+        def handed(failure: RequestFailure | None) -> None:
             text = f"{status.name} is the leader, and must transfer leadership before it is removed"
-            text += "" if denied is None else f": {denied.message}"
+            text += "" if failure is None else f": {failure.message}"
             done(
                 RequestFailure(
                     Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS
                 )
             )
 
-        if denied is not None:
-            done(denied)
+        if failure is not None:
+            done(failure)
         elif machine.version < version_of(wanted):
             again = partial(self.request, machine, wanted, deadline, done)
             self._upgrades.prepare(machine, wanted, again, done)
@@ -158,9 +158,11 @@ class Reconfiguration:
         elif self._with_addresses(wanted).peers != present.peers:
             self._propose(machine, wanted, lambda _: None)
 
-    def _handed(self, denied: RequestFailure | None) -> None:
-        if denied is not None:
-            self._event(f"this node is being replaced, but could not transfer leadership: {denied}")
+    def _handed(self, failure: RequestFailure | None) -> None:
+        if failure is not None:
+            self._event(
+                f"this node is being replaced, but could not transfer leadership: {failure}"
+            )
 
     def _next(self, present: Configure, health: Health) -> Configure:
         """Return the next configuration. Removals come first, because they shrink the quorum."""

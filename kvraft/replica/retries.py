@@ -112,11 +112,11 @@ class Retries:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
 
-    def is_temporary(self, denied: RequestFailure) -> bool:
+    def is_temporary(self, failure: RequestFailure) -> bool:
         """Return whether a later attempt may succeed."""
-        if denied.reason is Reason.UPGRADE_PENDING:  # a new cluster starts at an old version
+        if failure.reason is Reason.UPGRADE_PENDING:  # a new cluster starts at an old version
             return self.node.upgrades_soon()
-        return denied.reason in TEMPORARY
+        return failure.reason in TEMPORARY
 
     def queue(
         self, queue: RetryQueue, request: Retried, cause: RequestFailure | None, *, first: bool
@@ -173,13 +173,13 @@ class Retries:
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
         closing.attempt()
 
-    def _on_opened(self, denied: RequestFailure | None) -> None:
+    def _on_opened(self, failure: RequestFailure | None) -> None:
         self.due_at = -inf
-        if denied is None:
+        if failure is None:
             self.writes.resume()
             self._wake()
         else:
-            self.writes.pause(self.node.now(), denied)
+            self.writes.pause(self.node.now(), failure)
 
 
 _WRITES: Final = Mutation | Request
@@ -196,14 +196,14 @@ class _Read:
     def attempt(self) -> None:
         self._retries.node.read_barrier(self.deadline, self.on_outcome, self._reads)
 
-    def on_outcome(self, denied: RequestFailure | None) -> None:
-        if denied is not None and self._retries.is_temporary(denied):
-            self._retries.queue(self._retries.others, self, denied, first=True)
+    def on_outcome(self, failure: RequestFailure | None) -> None:
+        if failure is not None and self._retries.is_temporary(failure):
+            self._retries.queue(self._retries.others, self, failure, first=True)
         else:
-            self._done(denied)
+            self._done(failure)
 
-    def give_up(self, denied: RequestFailure) -> None:
-        self._done(denied)
+    def give_up(self, failure: RequestFailure) -> None:
+        self._done(failure)
 
 
 class _Command:
@@ -234,11 +234,11 @@ class _Command:
             self.size = self.size or len(encode_command(self._command))
             retries.queue(self._queue(), self, cause, first=first)
 
-    def give_up(self, denied: RequestFailure) -> None:
-        if self.is_followed_up and denied.outcome is not Outcome.UNKNOWN:
-            text = f"an attempt had an unknown outcome, and no retry succeeded: {denied.message}"
-            denied = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
-        self._finish(denied)
+    def give_up(self, failure: RequestFailure) -> None:
+        if self.is_followed_up and failure.outcome is not Outcome.UNKNOWN:
+            text = f"an attempt had an unknown outcome, and no retry succeeded: {failure.message}"
+            failure = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        self._finish(failure)
 
     def cancel(self) -> None:
         self._done, queue = None, self._queue()
@@ -254,16 +254,16 @@ class _Command:
             self._finish(outcome)
         else:
             is_keepalive = isinstance(unwrapped(self._command), LeaseKeepAlive)
-            self._on_denied(outcome, may_repeat=is_keepalive)
+            self._on_failure(outcome, may_repeat=is_keepalive)
 
-    def _on_denied(self, denied: RequestFailure, *, may_repeat: bool) -> None:
+    def _on_failure(self, failure: RequestFailure, *, may_repeat: bool) -> None:
         """Handle a failed attempt. `may_repeat` permits a retry after an unknown outcome."""
-        is_unknown = denied.outcome is Outcome.UNKNOWN
+        is_unknown = failure.outcome is Outcome.UNKNOWN
         self.is_followed_up |= is_unknown
-        if self._retries.is_temporary(denied) and (may_repeat or not is_unknown):
-            self.wait(denied)
+        if self._retries.is_temporary(failure) and (may_repeat or not is_unknown):
+            self.wait(failure)
         else:
-            self.give_up(denied)
+            self.give_up(failure)
 
     def _finish(self, outcome: Answer | RequestFailure | None) -> None:
         identity, done, self._identity, self._done = self._identity, self._done, None, None
@@ -324,7 +324,7 @@ class _Write(_Command):
             if outcome.reason is Reason.NO_SPACE:  # a result, as no earlier attempt was applied
                 self._finish(outcome)
             else:
-                self._on_denied(outcome, may_repeat=self._identity is not None)
+                self._on_failure(outcome, may_repeat=self._identity is not None)
         elif isinstance(outcome.result, Refused) and self._rejects_identity(outcome.result):
             self._release()
             self.wait(None)
@@ -343,12 +343,12 @@ class _Write(_Command):
 
     def _on_resolved(self, outcome: Answer | RequestFailure) -> None:
         if isinstance(outcome, RequestFailure):
-            self._on_denied(outcome, may_repeat=True)
+            self._on_failure(outcome, may_repeat=True)
             return
         found = outcome.result
         if isinstance(found, Refused):
             self._rejects_identity(found)
-            self._on_denied(
+            self._on_failure(
                 RequestFailure(found.reason, Outcome.UNKNOWN, found.message), may_repeat=True
             )
             return

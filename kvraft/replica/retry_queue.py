@@ -26,7 +26,7 @@ class Retried(Protocol):
 
     def attempt(self) -> None: ...
 
-    def give_up(self, denied: RequestFailure) -> None:
+    def give_up(self, failure: RequestFailure) -> None:
         """Fail the request, because it cannot be attempted again for the given reason."""
 
 
@@ -93,9 +93,9 @@ class RetryQueue:
                 request.attempt()
         return False
 
-    def reject(self, denied: RequestFailure, *, keep_follow_ups: bool) -> None:
-        """Fail the waiting requests with `denied`."""
+    def reject(self, failure: RequestFailure, *, keep_follow_ups: bool) -> None:
+        """Fail the waiting requests with `failure`."""
         for request in tuple(self.waiting):
             if request in self.waiting and not (keep_follow_ups and request.is_followed_up):
                 self.remove(request)
-                request.give_up(denied)
+                request.give_up(failure)

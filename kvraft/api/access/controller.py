@@ -95,7 +95,7 @@ class AccessController:
             self._reported = (context.received_at, need)  # a call can check its need repeatedly
             self.report(context, denial)
         if mode is Mode.ON:
-            raise failure_error(denied_for(context, denial.refused))
+            raise failure_error(access_failure(context, denial.refused))
 
     def check_local(self, context: RequestContext, need: Requirement) -> None:
         """Like `check`, for a read that no quorum has confirmed."""
@@ -192,7 +192,7 @@ class AccessController:
         return context.credential.denial(self.node.machine, need, self.node.unix_ms)
 
 
-def denied_for(context: RequestContext, refused: Refused) -> RequestFailure:
+def access_failure(context: RequestContext, refused: Refused) -> RequestFailure:
     """Return the error for a refusal. Its details say which kind of credential was judged."""
     more = {"credential": context.credential.kind}
     return RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message, more=more)
@@ -222,25 +222,25 @@ class Submission:
         "_attempts",
         "_command",
         "_context",
+        "_controller",
         "_deadline",
         "_done",
         "_failure",
         "_is_cancelled",
         "_is_current",
-        "_keeper",
         "_pending",
     )
 
     def __init__(  # noqa: PLR0917 - the last three are the arguments of `Node.submit`
         self,
-        keeper: AccessController,
+        controller: AccessController,
         attempts: Attempts,
         context: RequestContext,
         command: Command,
         deadline: float,
         done: Done,
     ) -> None:
-        self._keeper, self._attempts, self._context = keeper, attempts, context
+        self._controller, self._attempts, self._context = controller, attempts, context
         self._command, self._deadline, self._done = command, deadline, done
         self._pending: Cancellable | None = None
         self._is_cancelled = self._is_current = False
@@ -254,7 +254,7 @@ class Submission:
 
     def _attempt(self, failure: RequestFailure | None = None) -> None:
         """`failure` is the error with which the node has failed to catch up."""
-        node, credential, command = self._keeper.node, self._context.credential, self._command
+        node, credential, command = self._controller.node, self._context.credential, self._command
         machine = node.machine
         access = machine.access
         if credential.login is not None and credential.login.kind is LoginKind.REVOCABLE:
@@ -280,7 +280,7 @@ class Submission:
 
     def _catch_up(self) -> None:
         self._is_current = True
-        deadline = min(self._deadline, self._keeper.node.now() + CATCH_UP_S)
+        deadline = min(self._deadline, self._controller.node.now() + CATCH_UP_S)
         self._attempts.read_barrier(deadline, self._on_caught_up)
 
     def _on_caught_up(self, failure: RequestFailure | None) -> None:
@@ -289,21 +289,21 @@ class Submission:
             self._attempt(failure)
 
     def _refuse(self, failure: RequestFailure | None) -> None:
-        keeper, context = self._keeper, self._context
+        controller, context = self._controller, self._context
         if failure is not None and context.credential.proofs:
             self._done(unverified(failure))
             return
-        node = keeper.node
+        node = controller.node
         is_locked = node.serving.is_locked
         denial = LOCKED if is_locked else context.credential.rejection(node.machine.access)
-        keeper.report(context, denial)
-        self._done(denied_for(context, denial.refused))
+        controller.report(context, denial)
+        self._done(access_failure(context, denial.refused))
 
     def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
         if outcome.__class__ is not Answer or (denial := outcome.denial) is None:
             self._done(outcome)
             return
-        keeper, context = self._keeper, self._context
+        controller, context = self._controller, self._context
         is_refused = outcome.result == denial.refused
         if denial.refused.reason is Reason.UNAUTHENTICATED and context.credential.proofs:
             if is_refused and not self._is_current:  # the command has left no trace
@@ -313,9 +313,9 @@ class Submission:
                 self._done(unverified(self._failure))
                 return
             if denial == NO_CREDENTIAL:
-                denial = context.credential.rejection(keeper.node.machine.access)
-        keeper.report(context, denial, outcome)
+                denial = context.credential.rejection(controller.node.machine.access)
+        controller.report(context, denial, outcome)
         is_about_access = denial.refused.reason is not Reason.SESSION_EXPIRED
         self._done(
-            denied_for(context, denial.refused) if is_refused and is_about_access else outcome
+            access_failure(context, denial.refused) if is_refused and is_about_access else outcome
         )

@@ -142,19 +142,19 @@ class Gateway:
         self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
     ) -> None:
         """Submit a command without a handle, so that a client cannot escape the log by leaving."""
-        keeper, node = self.access_controller, self._node
-        rights = partial(keeper.rights, context)
+        controller, node = self.access_controller, self._node
+        rights = partial(controller.rights, context)
 
         def submit(failure: RequestFailure | None = None) -> None:
             finish = done
             if not isinstance(bare, Revocation):
-                finish = keeper.audit.recording(context, rights, bare, done)
+                finish = controller.audit.recording(context, rights, bare, done)
             else:
                 owner, caller = _owner_of(node.machine, bare), rights()
                 if failure or (owner and not (caller and caller.user_id == owner.user_id)):
                     name = owner and owner.name
-                    finish = keeper.audit.recording(context, rights, bare, done, owner=name)
-            Submission(keeper, self._attempts, context, command, deadline, finish)
+                    finish = controller.audit.recording(context, rights, bare, done, owner=name)
+            Submission(controller, self._attempts, context, command, deadline, finish)
 
         if _is_target_unknown(node.machine, bare) and (
             context.credential.proofs or self._may_refuse()
@@ -183,12 +183,12 @@ class Gateway:
             return
         asked_at = self.now()
 
-        def confirmed(denied: RequestFailure | None) -> None:
-            if denied is None:
+        def confirmed(failure: RequestFailure | None) -> None:
+            if failure is None:
                 self._confirmed_at = max(self._confirmed_at, asked_at)
             elif options is not LINEARIZABLE and not self._serves_locally():
-                denied = not_caught_up(self._node.name, denied)
-            done(partial(self._state, context, need, options, denied))
+                failure = not_caught_up(self._node.name, failure)
+            done(partial(self._state, context, need, options, failure))
 
         self._attempts.read_barrier(deadline, confirmed, reads)
 
@@ -356,15 +356,15 @@ class Gateway:
         context: RequestContext,
         need: Requirement,
         options: ReadOptions,
-        denied: RequestFailure | None,
+        failure: RequestFailure | None,
         own_need: Requirement | None = None,
     ) -> StateMachine:
-        if denied is not None:
-            raise failure_error(denied)
+        if failure is not None:
+            raise failure_error(failure)
         machine = self._node.machine
         if self._serving.mode is not _OFF:
-            keeper = self.access_controller
-            check = keeper.check if options is LINEARIZABLE else keeper.check_local
+            controller = self.access_controller
+            check = controller.check if options is LINEARIZABLE else controller.check_local
             check(context, own_need or need)
         if options is LINEARIZABLE:
             return machine

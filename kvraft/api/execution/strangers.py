@@ -1,11 +1,12 @@
 """Bounds what strangers can hold on a node: connections, calls and buffered bytes.
 
 A stranger is a caller without a valid credential while access control is on. Each connection and
-each call is a `Claim`, which counts against an `Allowance` for as long as its caller is a stranger.
-The node adds the use of the allowances to its own limits, so strangers take no room from users.
+each call has a `Reservation`, which counts against an `Allowance` for as long as its caller is a
+stranger. The node adds the use of the allowances to its own limits, so strangers take no room from
+users.
 
 A full allowance never refuses the newcomer, which may be a probe, a login, or a user whose token
-this node does not know yet. It evicts the oldest claim of the address that holds the most. An
+this node does not know yet. It evicts the oldest reservation of the address that holds the most. An
 address's recent evictions count as held, so that strangers who keep returning give way first.
 """
 
@@ -27,53 +28,53 @@ from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Outcome, Reason
 from kvraft.scheduler import Job, Priority
 
-MODEST_CLAIMS: Final = 4
+FAIR_SHARE_COUNT: Final = 4
 """Addresses with up to this many connections or calls count as equal, and give way last."""
-MODEST_BYTES: Final = 64 << 10
+FAIR_SHARE_BYTES: Final = 64 << 10
 """The same threshold for buffered bytes."""
 FORGET_S: Final = 60.0
 """An allowance forgets all evictions after this long without another."""
 REMEMBERED_SOURCES: Final = 4_096
 """Maximum number of addresses whose evictions an allowance remembers."""
 REVIEW_S: Final = 1.0
-"""Interval at which the node judges all claims again, and writes evictions to the audit log."""
+"""Interval at which the node reviews all reservations, and writes evictions to the audit log."""
 AUDITED_SOURCES: Final = 10
 """Maximum number of addresses with an audit line of their own in one review."""
 
 
 class _Share:
-    """The claims of one address in one allowance, oldest first."""
+    """The reservations of one address in one allowance, oldest first."""
 
-    __slots__ = ("claims", "used")
+    __slots__ = ("reservations", "used")
 
     def __init__(self, evictions: int) -> None:
-        self.claims: OrderedDict[Claim, None] = OrderedDict()
+        self.reservations: OrderedDict[Reservation, None] = OrderedDict()
         self.used = evictions
-        """The sum of the claims, and of the address's evictions before it held any of them."""
+        """The sum of the reservations, and of the address's evictions before it held any."""
 
 
 class Allowance:
     """The amount of one resource that all strangers together may hold."""
 
     def __init__(
-        self, resource: str, limit: int, modest: int, on_evicted: Callable[[str, str], None]
+        self, resource: str, limit: int, fair_share: int, on_evicted: Callable[[str, str], None]
     ) -> None:
-        """`on_evicted` gets the name of the resource and the source of each evicted claim."""
+        """`on_evicted` gets the name of the resource and the source of each evicted reservation."""
         self.resource, self.limit = resource, limit
         self.used = self.evictions = 0
-        self._modest, self._on_evicted = modest, on_evicted
-        self._amounts: OrderedDict[Claim, int] = OrderedDict()
+        self._fair_share, self._on_evicted = fair_share, on_evicted
+        self._amounts: OrderedDict[Reservation, int] = OrderedDict()
         self._shares: dict[str, _Share] = {}
-        self._crowding: dict[str, _Share] = {}
-        """The shares that are larger than `modest`."""
+        self._over_share: dict[str, _Share] = {}
+        """The shares that are larger than `fair_share`."""
         self._evicted: OrderedDict[str, int] = OrderedDict()
         """The number of recent evictions by address, with the latest address last."""
         self._evicted_at = -inf
         self._is_due = False
 
-    def record(self, claim: "Claim", amount: int) -> None:
-        """Set a claim's amount. Any excess is evicted in the next event loop iteration."""
-        before, source = self._amounts.get(claim, 0), claim.source
+    def record(self, reservation: "Reservation", amount: int) -> None:
+        """Set a reservation's amount. Any excess is evicted in the next event loop iteration."""
+        before, source = self._amounts.get(reservation, 0), reservation.source
         if amount == before:
             return
         if (share := self._shares.get(source)) is None:
@@ -83,39 +84,41 @@ class Allowance:
         self.used += amount - before
         share.used += amount - before
         if amount:
-            self._amounts[claim], share.claims[claim] = amount, None
+            self._amounts[reservation], share.reservations[reservation] = amount, None
         else:
-            del self._amounts[claim], share.claims[claim]
-        if share.claims and share.used > self._modest:
-            self._crowding[source] = share
+            del self._amounts[reservation], share.reservations[reservation]
+        if share.reservations and share.used > self._fair_share:
+            self._over_share[source] = share
         else:
-            self._crowding.pop(source, None)
-        if not share.claims:
+            self._over_share.pop(source, None)
+        if not share.reservations:
             del self._shares[source]
         if self.used > self.limit and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._enforce_later)
 
-    def is_crowded_by(self, source: str) -> bool:
-        return source in self._crowding
+    def is_over_share(self, source: str) -> bool:
+        return source in self._over_share
 
     def enforce(self) -> None:
-        """Evict claims until the use is within the limit."""
+        """Evict reservations until the use is within the limit."""
         while self.used > self.limit:
             self.make_room()
 
-    def make_room(self, newcomer: "Claim | None" = None) -> bool:
-        """Evict one claim, but not `newcomer`. Return False if there is no other claim."""
+    def make_room(self, newcomer: "Reservation | None" = None) -> bool:
+        """Evict one reservation, but not `newcomer`. Return False if there is no other."""
         while len(self._amounts) > (newcomer in self._amounts):
             others = (
-                it for it in self._crowding.values() if len(it.claims) > (newcomer in it.claims)
+                it
+                for it in self._over_share.values()
+                if len(it.reservations) > (newcomer in it.reservations)
             )
             largest = max(others, key=lambda share: share.used, default=None)
-            claim = next(iter(self._amounts if largest is None else largest.claims))
-            claim.review()  # this node may have learned the caller's token in the meantime
-            if claim.is_stranger:
-                self._count_eviction(claim.source)
-                claim.evict()
+            reservation = next(iter(self._amounts if largest is None else largest.reservations))
+            reservation.review()  # this node may have learned the caller's token in the meantime
+            if reservation.is_stranger:
+                self._count_eviction(reservation.source)
+                reservation.evict()
                 return True
         return False
 
@@ -131,7 +134,7 @@ class Allowance:
         self.enforce()
 
 
-class Claim:
+class Reservation:
     """One connection or call. Its owner must call `close` when it ends."""
 
     __slots__ = (
@@ -140,7 +143,7 @@ class Claim:
         "_bytes",
         "_end",
         "_strangers",
-        "_was_crowding",
+        "_was_over_share",
         "credential",
         "is_stranger",
         "source",
@@ -156,7 +159,7 @@ class Claim:
     ) -> None:
         """`evict` must end the connection or the call."""
         self._strangers, self._allowance, self._address = strangers, allowance, address
-        self.credential, self._was_crowding = credential, False
+        self.credential, self._was_over_share = credential, False
         self._end: Callable[[], None] | None = evict
         self.is_stranger, self.source, self._bytes = False, "", 0
         strangers.track(self)
@@ -169,11 +172,11 @@ class Claim:
 
     def review(self, includes: Callable[[Credential], bool] | None = None) -> None:
         """Judge the caller again. `includes` is a cached form of `Strangers.includes`."""
-        if self in self._strangers.claims:
+        if self in self._strangers.reservations:
             self._count(is_stranger=(includes or self._strangers.includes)(self.credential))
 
     def hold(self, size: int) -> None:
-        """Record that the node keeps `size` bytes for this claim."""
+        """Record that the node keeps `size` bytes for this reservation."""
         self._bytes = size
         if self.is_stranger:
             self._strangers.buffers.record(self, size)
@@ -185,12 +188,12 @@ class Claim:
         if self.is_stranger:
             self.hold(self._bytes + size)
 
-    def is_crowding(self) -> bool:
+    def is_over_share(self) -> bool:
         """Return whether the caller is one of many strangers at its address, and so can wait."""
         if not self.is_stranger:
-            return self._was_crowding  # the end of its call can wait too
+            return self._was_over_share  # the end of its call can wait too
         calls = self._strangers.calls
-        return self._allowance.is_crowded_by(self.source) or calls.is_crowded_by(self.source)
+        return self._allowance.is_over_share(self.source) or calls.is_over_share(self.source)
 
     def evict(self) -> None:
         """End the connection or the call."""
@@ -200,8 +203,8 @@ class Claim:
             end()
 
     def close(self) -> None:
-        self._end, self._was_crowding = None, self.is_crowding()
-        self._strangers.claims.discard(self)
+        self._end, self._was_over_share = None, self.is_over_share()
+        self._strangers.reservations.discard(self)
         self._count(is_stranger=False)
 
     def _count(self, *, is_stranger: bool) -> None:
@@ -221,15 +224,15 @@ class Strangers:
             limits,
         )
         self.allowances: dict[str, Allowance] = {}
-        self.calls = self._allow("calls", limits.stranger_calls, MODEST_CLAIMS)
-        self.buffers = self._allow("buffer_bytes", limits.stranger_bytes, MODEST_BYTES)
-        self.claims: set[Claim] = set()
-        """All open claims, including those of users, whose credentials can end."""
-        self.connections: dict[int, Claim] = {}
-        """The claims of the open connections, by file descriptor."""
+        self.calls = self._allow("calls", limits.stranger_calls, FAIR_SHARE_COUNT)
+        self.buffers = self._allow("buffer_bytes", limits.stranger_bytes, FAIR_SHARE_BYTES)
+        self.reservations: set[Reservation] = set()
+        """All open reservations, including those of users, whose credentials can end."""
+        self.connections: dict[int, Reservation] = {}
+        """The reservations of the open connections, by file descriptor."""
         self._evicted: Counter[tuple[str, str]] = Counter()
         self._reviewing = Job(gateway.scheduler, Priority.BACKGROUND, self._review)
-        self._unreviewed: list[Claim] = []
+        self._unreviewed: list[Reservation] = []
 
     @property
     def are_refused(self) -> bool:
@@ -242,31 +245,31 @@ class Strangers:
 
     def is_valid(self, credential: Credential) -> bool:
         """Return whether a credential identifies a user whom this node serves."""
-        keeper = self._access_controller
-        if credential.is_recovery or credential == keeper.recovery:
+        controller = self._access_controller
+        if credential.is_recovery or credential == controller.recovery:
             return True
         if credential.is_derived:  # a node whose logins have a lifetime does not accept it
             credential = self._gateway.admitted(credential)
-        node = keeper.node
+        node = controller.node
         rights = credential.rights(node.machine.access, node.unix_ms)
         return rights is not None and not node.serving.is_locked
 
-    def call(self, address: str, credential: Credential, evict: Callable[[], None]) -> Claim:
-        """Return the claim of a new call."""
-        return Claim(self, self.calls, address, credential, evict)
+    def call(self, address: str, credential: Credential, evict: Callable[[], None]) -> Reservation:
+        """Return the reservation of a new call."""
+        return Reservation(self, self.calls, address, credential, evict)
 
-    def listener(self, name: str, limit: int) -> "Entrance":
+    def listener(self, name: str, limit: int) -> "ListenerAllowance":
         """Return the allowance of a listener that accepts up to `limit` connections."""
         most = min(limit, self._limits.stranger_connections)
-        return Entrance(self, self._allow(f"{name}_connections", most, MODEST_CLAIMS))
+        return ListenerAllowance(self, self._allow(f"{name}_connections", most, FAIR_SHARE_COUNT))
 
-    def claim_of(self, transport: asyncio.BaseTransport) -> Claim:
-        """Return the claim of a connection. It is closed unless a listener has admitted it."""
+    def reservation_of(self, transport: asyncio.BaseTransport) -> Reservation:
+        """Return a connection's reservation, which is closed unless a listener has admitted it."""
         sock = transport.get_extra_info("socket")
-        if sock is None or (claim := self.connections.get(sock.fileno())) is None:
-            claim = self.call("", ABSENT, transport.close)
-            claim.close()
-        return claim
+        if sock is None or (reservation := self.connections.get(sock.fileno())) is None:
+            reservation = self.call("", ABSENT, transport.close)
+            reservation.close()
+        return reservation
 
     def error(self, outcome: Outcome) -> CallError:
         """Return the error of an evicted call."""
@@ -274,29 +277,31 @@ class Strangers:
         advice = "send a valid credential, or retry later"
         return CallError(Reason.OVERLOAD, outcome, f"{text} or bytes on this node", advice=advice)
 
-    def track(self, claim: Claim) -> None:
-        """Review a new claim regularly."""
-        self.claims.add(claim)
+    def track(self, reservation: Reservation) -> None:
+        """Review a new reservation regularly."""
+        self.reservations.add(reservation)
         self._reviewing.wake_in(REVIEW_S)
 
-    def _allow(self, resource: str, limit: int, modest: int) -> Allowance:
-        self.allowances[resource] = allowance = Allowance(resource, limit, modest, self._on_evicted)
+    def _allow(self, resource: str, limit: int, fair_share: int) -> Allowance:
+        self.allowances[resource] = allowance = Allowance(
+            resource, limit, fair_share, self._on_evicted
+        )
         return allowance
 
     def _on_evicted(self, resource: str, source: str) -> None:
         self._evicted[resource, source] += 1
 
     def _review(self) -> bool:
-        claims, includes = self._unreviewed, cache(self.includes)
-        if not claims:
+        reservations, includes = self._unreviewed, cache(self.includes)
+        if not reservations:
             self._audit()
             if self.are_refused or any(each.used for each in self.allowances.values()):
-                claims += self.claims
-        while claims:
-            claims.pop().review(includes)
-            if claims and self._gateway.scheduler.should_yield():
+                reservations += self.reservations
+        while reservations:
+            reservations.pop().review(includes)
+            if reservations and self._gateway.scheduler.should_yield():
                 return True
-        if self.claims or self._evicted:
+        if self.reservations or self._evicted:
             self._reviewing.wake_in(REVIEW_S)
         return False
 
@@ -318,12 +323,12 @@ class Strangers:
             )
 
 
-class Entrance:
+class ListenerAllowance:
     """The strangers' allowance at one listener (`kvraft.net.client_listener.Admission`)."""
 
     def __init__(self, strangers: Strangers, allowance: Allowance) -> None:
         self._strangers, self._allowance = strangers, allowance
-        self._claims = strangers.connections
+        self._reservations = strangers.connections
 
     @property
     def strangers(self) -> int:
@@ -332,15 +337,15 @@ class Entrance:
     def admit(
         self, descriptor: int, address: str, evict: Callable[[], None], *, is_full: bool
     ) -> bool:
-        claim = Claim(self._strangers, self._allowance, address, ABSENT, evict)
-        if is_full and not self._allowance.make_room(claim):
-            claim.close()
+        reservation = Reservation(self._strangers, self._allowance, address, ABSENT, evict)
+        if is_full and not self._allowance.make_room(reservation):
+            reservation.close()
             return False
-        self._claims[descriptor] = claim
+        self._reservations[descriptor] = reservation
         return True
 
-    def is_crowding(self, descriptor: int) -> bool:
-        return descriptor in self._claims and self._claims[descriptor].is_crowding()
+    def is_over_share(self, descriptor: int) -> bool:
+        return descriptor in self._reservations and self._reservations[descriptor].is_over_share()
 
     def forget(self, descriptor: int) -> None:
-        self._claims.pop(descriptor).close()
+        self._reservations.pop(descriptor).close()

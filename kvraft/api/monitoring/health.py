@@ -76,8 +76,8 @@ class Health:
             node, reading = self._node, asyncio.get_running_loop().create_future()
             self._reading, self._read_at = reading, node.now()
 
-            def done(denied: RequestFailure | None) -> None:
-                self._is_behind = denied is not None and denied.reason is not Reason.OVERLOAD
+            def done(failure: RequestFailure | None) -> None:
+                self._is_behind = failure is not None and failure.reason is not Reason.OVERLOAD
                 reading.set_result(None)
 
             node.read_barrier(self._read_at + READ_S, done)

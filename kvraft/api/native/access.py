@@ -80,7 +80,7 @@ class AccessService:
 
     def __init__(self, calls: Calls, node: Node, logins: Logins) -> None:
         self.calls, self._node, self._logins = calls, node, logins
-        self._gateway, self._keeper = calls.gateway, calls.gateway.access_controller
+        self._gateway, self._controller = calls.gateway, calls.gateway.access_controller
 
     # -- The caller
 
@@ -98,15 +98,15 @@ class AccessService:
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: RequestContext) -> pb.WhoAmIResponse:
         del request
         if self._node.quorum_reachable():
-            await self._keeper.catch_up()
+            await self._controller.catch_up()
         if context.credential.kind == "token":
-            await self._keeper.require(context, ANY_USER)
+            await self._controller.require(context, ANY_USER)
         access = self._node.machine.access
         response = self._with_header(
-            pb.WhoAmIResponse(mode=f"ACCESS_MODE_{self._keeper.mode.name}")
+            pb.WhoAmIResponse(mode=f"ACCESS_MODE_{self._controller.mode.name}")
         )
         response.cluster_version = self._node.machine.version
-        if (caller := self._keeper.caller(context)) is None:
+        if (caller := self._controller.caller(context)) is None:
             return response
         user = access.users.get(caller.user)
         roles = ("admin",) if user is None else user.roles  # the recovery token has no user
@@ -300,7 +300,7 @@ class AccessService:
     def _obstacles(self, context: RequestContext, machine: StateMachine) -> Iterable[str]:
         if machine.version < ACCESS_SINCE:
             yield "the cluster uses an older data format; see `kvraft upgrade`"
-        if (rights := self._keeper.rights(context)) is None or not rights.is_admin:
+        if (rights := self._controller.rights(context)) is None or not rights.is_admin:
             yield "this caller would lock itself out; use the credential of an administrator"
         if machine.access.mode is not Mode.ON:
             yield from (failure_error(each).message for each in self._node.access_obstacles())
@@ -309,7 +309,7 @@ class AccessService:
         self, request: pb.ListRefusalsRequest, context: RequestContext
     ) -> pb.ListRefusalsResponse:
         del request, context
-        listed, dropped = self._keeper.refusals.listed()
+        listed, dropped = self._controller.refusals.listed()
         response = self._with_header(pb.ListRefusalsResponse(dropped=dropped))
         for each in listed:
             refusal, missing = each.latest, each.latest.missing
@@ -356,7 +356,7 @@ class AccessService:
         self, context: RequestContext, command: Command, response: Response
     ) -> Response:
         """Make a change that can take rights or credentials away, and report what remains."""
-        if self._keeper.would_refuse(context, ADMIN):  # such a caller must not cause a barrier here
+        if self._controller.would_refuse(context, ADMIN):  # such a caller must cause no barrier
             had_admin = self._node.expiries().has_permanent_admin
         else:
             had_admin = await self._has_permanent_admin()
@@ -373,7 +373,7 @@ class AccessService:
     async def _has_permanent_admin(self) -> bool:
         """Return whether an enabled administrator has a credential that never expires."""
         if self._node.quorum_reachable():
-            await self._keeper.catch_up()
+            await self._controller.catch_up()
         return self._node.expiries().has_permanent_admin
 
     def _change(self, request: Any, command: AccessCommand) -> CommandCall[Any]:

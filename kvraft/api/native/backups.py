@@ -29,8 +29,8 @@ class Backups:
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
         """Take a snapshot now and stream its file; raise CallError on failure."""
-        keeper = self._calls.gateway.access_controller
-        user, outcome = keeper.user(context), OK
+        controller = self._calls.gateway.access_controller
+        user, outcome = controller.user(context), OK
         self.open += 1
         try:
             await self._stream(request, context, send)
@@ -39,7 +39,7 @@ class Backups:
             raise
         finally:
             self.open -= 1
-            keeper.audit.record(
+            controller.audit.record(
                 Event.BACKUP, outcome, user=user, address=context.caller, method=context.method
             )
 

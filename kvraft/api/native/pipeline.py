@@ -54,7 +54,7 @@ NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) -
 """The types of calls that an overloaded node rejects without parsing them. Rejecting a call must be
 very cheap, or the node would have no time left for the writes that it has accepted.
 """
-MODEST_CALLS = 32
+FAIR_SHARE_CALLS = 32
 """A stream may have this many unanswered calls even if all streams together have too many."""
 REPLY_STEP_BYTES = 4 << 10
 """A stream asks the scheduler whether it may continue after each such amount of replies."""
@@ -210,7 +210,7 @@ class PipelineStream:
         self._counted = count
         if self._is_stranger and self._judge():
             return 1
-        return inf if shared.unanswered < shared.unanswered_limit else MODEST_CALLS
+        return inf if shared.unanswered < shared.unanswered_limit else FAIR_SHARE_CALLS
 
     def _judge(self) -> bool:
         """Find out whether the client is a stranger, and return the result."""

@@ -14,7 +14,7 @@ from kvraft.api.common.errors import CallError, status_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.api.execution.methods import LARGEST_MESSAGE_BYTES, Method
-from kvraft.api.execution.strangers import Claim, Strangers
+from kvraft.api.execution.strangers import Reservation, Strangers
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import all_methods
@@ -82,19 +82,19 @@ class _Codec:
     def __init__(self, method: Method) -> None:
         self._method, self._sizes = method, method.sizes
 
-    def decode(self, data: bytes, claim: Claim | None = None) -> Any:
-        """Decode a request, and add its size to the call's claim."""
-        if claim is not None:
-            claim.add(len(data))
+    def decode(self, data: bytes, reservation: Reservation | None = None) -> Any:
+        """Decode a request, and add its size to the call's reservation."""
+        if reservation is not None:
+            reservation.add(len(data))
         if len(data) > self._sizes.receive_bytes:
             raise status_error(self._sizes.request_status(len(data)), Reason.TOO_LARGE)
         return self._method.decode(data)
 
     async def decode_each(
-        self, messages: AsyncIterator[bytes], claim: Claim | None = None
+        self, messages: AsyncIterator[bytes], reservation: Reservation | None = None
     ) -> AsyncIterator[Any]:
         async for data in messages:
-            yield self.decode(data, claim)
+            yield self.decode(data, reservation)
 
     def encode(self, response: Any) -> bytes:
         data = self._method.encode(response)
@@ -114,18 +114,20 @@ def _certificate_of(rpc: grpc.aio.ServicerContext[Any, Any]) -> Credential:
 
 
 @asynccontextmanager
-async def _claimed(strangers: Strangers, context: RequestContext) -> AsyncIterator[Claim]:
-    """Hold a call's claim; raise CallError if the claim is evicted."""
+async def _reserved(strangers: Strangers, context: RequestContext) -> AsyncIterator[Reservation]:
+    """Hold a call's reservation; raise CallError if the reservation is evicted."""
     eviction = asyncio.timeout(None)
-    claim = strangers.call(context.caller, context.credential, partial(eviction.reschedule, 0))
+    reservation = strangers.call(
+        context.caller, context.credential, partial(eviction.reschedule, 0)
+    )
     try:
         async with eviction:
-            yield claim
+            yield reservation
     except TimeoutError:
         if not eviction.expired():
             raise
     finally:
-        claim.close()
+        reservation.close()
     if eviction.expired():
         raise strangers.error(Outcome.UNKNOWN)
 
@@ -156,8 +158,8 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
             if not method.streams_responses and not strangers.includes(context.credential):
                 request = decode(request)
                 return await answer(request, context, rpc)
-            async with _claimed(strangers, context) as claim:
-                request = decode(request, claim)
+            async with _reserved(strangers, context) as reservation:
+                request = decode(request, reservation)
                 return await answer(request, context, rpc)
         except CallError as error:
             # grpcio keeps the exception that aborts a call. Drop its references to the request, or

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, cast
 import h11
 
 from kvraft.api.common.context import Credential
-from kvraft.api.execution.strangers import Claim
+from kvraft.api.execution.strangers import Reservation
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import TOKEN_KEYS, certificate_of, token_credential
 from kvraft.scheduler import Priority
@@ -119,8 +119,8 @@ class Connection(asyncio.Protocol):
     ) -> None:
         self._budget, self._strangers = services.buffers, services.strangers
         self._scheduler = services.gateway.scheduler
-        self._call: Claim | None = None
-        """The claim of the current request. The connection's claim follows its latest request."""
+        self._call: Reservation | None = None
+        """The current request's reservation. That of the connection follows its latest request."""
         self._input_bytes = 0
         """Size of the input that has arrived since the connection was last idle."""
         self._served_bytes = 0
@@ -149,8 +149,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
         self.certificate = certificate_of(transport)
-        self._claim = self._strangers.claim_of(transport)
-        self._claim.present(self.certificate)
+        self._reservation = self._strangers.reservation_of(transport)
+        self._reservation.present(self.certificate)
         self._others.add(self)
         self._end_after(self._limits.head_s)
 
@@ -208,8 +208,8 @@ class Connection(asyncio.Protocol):
         if not self._room.is_set():  # the handler holds a second copy of the response
             unread = 2 * self._transport.get_write_buffer_size()
             size += self._served_bytes + unread
-        self._claim.hold(self._input_bytes + self._held_bytes + unread)
-        self._budget.record(self, 0 if self._claim.is_stranger else size)
+        self._reservation.hold(self._input_bytes + self._held_bytes + unread)
+        self._budget.record(self, 0 if self._reservation.is_stranger else size)
         self._budget.enforce()
         self._strangers.buffers.enforce()
 
@@ -244,9 +244,9 @@ class Connection(asyncio.Protocol):
 
     def _read_in_turn(self) -> None:
         """Parse the input when there is time. Strangers never use the time of users."""
-        claim, priority = self._claim, Priority.LIGHT
-        if claim.is_stranger:
-            priority = Priority.STRANGER if claim.is_crowding() else Priority.HANDSHAKE
+        reservation, priority = self._reservation, Priority.LIGHT
+        if reservation.is_stranger:
+            priority = Priority.STRANGER if reservation.is_over_share() else Priority.HANDSHAKE
         if priority is Priority.LIGHT and self._scheduler.has_time():
             self._scheduler.run(priority, self._read)
         else:
@@ -272,7 +272,7 @@ class Connection(asyncio.Protocol):
             match event:
                 case h11.Request():
                     self._head = event
-                    self._claim.present(credential := self._credential(event))
+                    self._reservation.present(credential := self._credential(event))
                     self._call = self._strangers.call(self.peer, credential, self.abort)
                     self._end_after(self._limits.body_s)
                     if not self._takes(_declared(event)):
@@ -420,7 +420,7 @@ class Connection(asyncio.Protocol):
         self._http.start_next_cycle()
         rest, is_at_end = self._http.trailing_data
         self._is_idle, self._input_bytes = not (rest or is_at_end), len(rest)
-        self._claim.hold(len(rest))
+        self._reservation.hold(len(rest))
         self._end_after(self._limits.idle_s if self._is_idle else self._limits.head_s)
         if not self._is_idle:
             self._read_in_turn()

@@ -87,9 +87,10 @@ class Watches:
         If `seconds` pass without a change, return the revision up to which the key is unchanged.
         """
         await self._require_seen(request, after)
-        keeper, context = self._services.access_controller, self._context(request)
-        if keeper.would_refuse(context, need := Grant.of_key(Verb.READ, key)):
-            await keeper.require(context, need)  # a short wait could end before the watch's check
+        controller, context = self._services.access_controller, self._context(request)
+        if controller.would_refuse(context, need := Grant.of_key(Verb.READ, key)):
+            # A short wait could end before the watch's check.
+            await controller.require(context, need)
         through = after
 
         async def see(data: bytes) -> None:

@@ -12,7 +12,7 @@ from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode
 from kvraft.api.execution.long_responses import EncodedResponse
 from kvraft.api.execution.methods import Method
-from kvraft.api.execution.strangers import Claim
+from kvraft.api.execution.strangers import Reservation
 from kvraft.api.execution.unary import DataCall
 from kvraft.api.monitoring.capacity import Usage
 from kvraft.api.services import Services
@@ -66,8 +66,8 @@ class Client:
 
     address: str
     certificate: Credential
-    claim: Claim
-    """The connection's claim. Any valid credential on the connection makes it a user's."""
+    reservation: Reservation
+    """The connection's reservation. Any valid credential on the connection makes it a user's."""
     trusted: Metadata | None = None
     """The metadata of a recent call that was not a stranger's. Equal calls are not judged again."""
 
@@ -144,30 +144,30 @@ class Router:
             call.start(call)
 
     def review(self, streams: Iterable[Stream], caller: Client) -> None:
-        """Give a connection's open calls their claims, because their credentials can end."""
+        """Give a connection's open calls their reservations, because their credentials can end."""
         caller.trusted = None
         if not self._strangers.are_refused:
             return
         for stream in streams:
-            if stream.claim is None:
+            if stream.reservation is None:
                 credential = stream.credential or caller.credential(stream.metadata)
-                stream.claim = self._claim(stream, caller, credential)
-            if caller.claim.is_stranger and not stream.claim.is_stranger:
-                caller.claim.present(stream.claim.credential)
+                stream.reservation = self._reservation(stream, caller, credential)
+            if caller.reservation.is_stranger and not stream.reservation.is_stranger:
+                caller.reservation.present(stream.reservation.credential)
 
     def _judge(self, stream: Stream, caller: Client) -> None:
         strangers, credential = self._strangers, caller.credential(stream.metadata)
-        if credential.proofs and not strangers.is_valid(caller.claim.credential):
-            caller.claim.present(credential)
+        if credential.proofs and not strangers.is_valid(caller.reservation.credential):
+            caller.reservation.present(credential)
         if strangers.includes(credential):
-            stream.claim = self._claim(stream, caller, credential)
+            stream.reservation = self._reservation(stream, caller, credential)
         else:
             caller.trusted = stream.metadata
 
-    def _claim(self, stream: Stream, caller: Client, credential: Credential) -> Claim:
-        claim = self._strangers.call(caller.address, credential, partial(self._evict, stream))
-        claim.add(stream.retained + stream.unsent)
-        return claim
+    def _reservation(self, stream: Stream, caller: Client, credential: Credential) -> Reservation:
+        reservation = self._strangers.call(caller.address, credential, partial(self._evict, stream))
+        reservation.add(stream.retained + stream.unsent)
+        return reservation
 
     def _evict(self, stream: Stream) -> None:
         error = self._strangers.error
@@ -365,9 +365,9 @@ class _TaskCall(_Call):
             if method.streams_responses:
                 if context.cluster is not None:
                     stream.send_headers(((CLUSTER_KEY, context.cluster),))
-                await pace(method.handler(request, context, self._send), stream.is_crowding)
+                await pace(method.handler(request, context, self._send), stream.is_over_share)
             else:
-                handling = pace(method.handler(request, context), stream.is_crowding)
+                handling = pace(method.handler(request, context), stream.is_over_share)
                 stream.write(method.encode(await handling))
         except Exception as error:  # noqa: BLE001
             self._task = None

@@ -18,7 +18,7 @@ SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,
 and the memory into which compressed headers can expand.
 """
-CROWDING_SLICE_BYTES: Final = 512
+OVER_SHARE_SLICE_BYTES: Final = 512
 """The size of a slice for one of many strangers at an address, whose share of time is small."""
 UNREAD_REPLY_BYTES: Final = 1 << 20
 """The node postpones the reads of a connection while this many bytes of responses are unsent.
@@ -32,7 +32,7 @@ FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
 connections, the messages of one event loop iteration share a write.
 """
-MODEST_STREAMS: Final = 8
+FAIR_SHARE_STREAMS: Final = 8
 """A connection with up to this many streams may use the calls that the node keeps in reserve, and
 its responses do not wait behind those of busier connections.
 """
@@ -139,9 +139,9 @@ class Connection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(0)
         address = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
-        claim = self._router.services.strangers.claim_of(transport)
-        claim.present(certificate := certificate_of(transport))
-        self._caller = Client(address, certificate, claim)
+        reservation = self._router.services.strangers.reservation_of(transport)
+        reservation.present(certificate := certificate_of(transport))
+        self._caller = Client(address, certificate, reservation)
         self._connections.add(self)
         self.flush_soon()
 
@@ -156,16 +156,16 @@ class Connection(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
         is_limited = (
-            self._is_full or self._caller.claim.is_stranger or not self._scheduler.has_time()
+            self._is_full or self._caller.reservation.is_stranger or not self._scheduler.has_time()
         )
         return self._buffer[:SLICE_BYTES] if is_limited else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._heard_at, self._pinged_at = self._loop.time(), None
-        start, claim, scheduler = 0, self._caller.claim, self._scheduler
+        start, reservation, scheduler = 0, self._caller.reservation, self._scheduler
         while start < nbytes and not self._is_closed:
-            is_crowding = claim.is_stranger and claim.is_crowding()
-            if self._backlog or is_crowding or not scheduler.has_time():
+            is_over_share = reservation.is_stranger and reservation.is_over_share()
+            if self._backlog or is_over_share or not scheduler.has_time():
                 self._postpone(self._buffer[start:nbytes])
                 return
             data = self._buffer[start : min(start + SLICE_BYTES, nbytes)]
@@ -183,7 +183,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_full = False
         self._heard_at, self._pinged_at = self._loop.time(), None
         self.budget.record(self, 0)
-        self._caller.claim.hold(0)
+        self._caller.reservation.hold(0)
         if not self._backlog:
             self._transport.resume_reading()
         self.flush_soon()
@@ -197,7 +197,7 @@ class Connection(asyncio.BufferedProtocol):
         self._backlog += data
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
-        if self._caller.claim.is_crowding():
+        if self._caller.reservation.is_over_share():
             priority = Priority.STRANGER
         else:
             priority = Priority.HEAVY if is_heavy else Priority.LIGHT
@@ -205,7 +205,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def _read_backlog(self) -> None:
         while self._backlog:
-            size = CROWDING_SLICE_BYTES if self._caller.claim.is_crowding() else SLICE_BYTES
+            size = (
+                OVER_SHARE_SLICE_BYTES if self._caller.reservation.is_over_share() else SLICE_BYTES
+            )
             data, self._backlog = self._backlog[:size], self._backlog[size:]
             self._parse(data)
             if self._backlog and self._scheduler.should_yield():
@@ -229,7 +231,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         self._streams[stream_id] = stream = Stream(self, stream_id)
         self._last_stream_id = stream_id
-        if len(self._streams) > MODEST_STREAMS and self._router.is_at_reserve():
+        if len(self._streams) > FAIR_SHARE_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
         else:
@@ -293,7 +295,7 @@ class Connection(asyncio.BufferedProtocol):
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._flusher.flush_soon(self, is_heavy=len(self._streams) > MODEST_STREAMS)
+            self._flusher.flush_soon(self, is_heavy=len(self._streams) > FAIR_SHARE_STREAMS)
 
     def send_promptly(self) -> None:
         if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
@@ -429,9 +431,9 @@ class Connection(asyncio.BufferedProtocol):
             waiting = self._streams if self._is_full else self._postponed
             size = self._transport.get_write_buffer_size() + self._postponed_bytes
             size += STREAM_BYTES * len(waiting)
-            claim = self._caller.claim
-            claim.hold(size)
-            self.budget.resize(self, 0 if claim.is_stranger else size)
+            reservation = self._caller.reservation
+            reservation.hold(size)
+            self.budget.resize(self, 0 if reservation.is_stranger else size)
             self._is_charged = bool(size)
 
     # -- Keepalive and closing

@@ -11,7 +11,7 @@ from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import Credential
 from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import MessageLimits
-from kvraft.api.execution.strangers import Claim
+from kvraft.api.execution.strangers import Reservation
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
@@ -103,7 +103,6 @@ class Stream:
         "_room",
         "_unacknowledged",
         "call",
-        "claim",
         "credential",
         "deadline",
         "has_ended",
@@ -113,6 +112,7 @@ class Stream:
         "is_request_complete",
         "is_unary",
         "metadata",
+        "reservation",
         "retained",
         "rules",
         "unsent",
@@ -124,7 +124,7 @@ class Stream:
         self.metadata: Metadata = ()
         self.credential: Credential | None = None
         """The credential of a running task, which can outlast the lifetime of its login."""
-        self.claim: Claim | None = None
+        self.reservation: Reservation | None = None
         """Set for the call of a stranger, and for a call that lasts while access control is on."""
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
@@ -147,8 +147,8 @@ class Stream:
             self._link.engine.acknowledge(self.id, size)
         if call is None:
             return
-        if self.claim is not None:
-            self.claim.add(size)
+        if self.reservation is not None:
+            self.reservation.add(size)
         if self._partial is None and size >= 5 and _PREFIX.unpack_from(data) == (0, size - 5):
             call.on_message(data[5:])
         elif data:
@@ -327,9 +327,9 @@ class Stream:
         else:
             self.end(self.call.eviction_status(self._link.budget.error))
 
-    def is_crowding(self) -> bool:
+    def is_over_share(self) -> bool:
         """Return whether the caller is one of many strangers at its address."""
-        return self.claim is not None and self.claim.is_crowding()
+        return self.reservation is not None and self.reservation.is_over_share()
 
     def is_blocked(self) -> bool:
         """Return whether a status would have to wait until the client reads."""
@@ -342,8 +342,8 @@ class Stream:
             self._stop_call()
         if self.unsent:
             self._set_unsent(0)
-        if self.claim is not None:
-            self.claim.close()
+        if self.reservation is not None:
+            self.reservation.close()
 
     def _stop_call(self) -> None:
         call, self.call, self.has_ended = self.call, None, True
@@ -359,8 +359,8 @@ class Stream:
         before, self.unsent = self.unsent, unsent
         if not unsent:
             self._largest = 0
-        if self.claim is not None and unsent > before:
-            self.claim.add(unsent - before)
+        if self.reservation is not None and unsent > before:
+            self.reservation.add(unsent - before)
         self._link.note_unsent(self, before)
         self._record()
 

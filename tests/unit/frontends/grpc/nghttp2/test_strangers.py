@@ -290,7 +290,7 @@ async def test_an_address_that_keeps_returning_gives_way_before_an_older_claim()
             node.strangers.calls.enforce()
 
         returning = [f"10.0.0.{number}" for number in range(2 * ROOM)]
-        for address in returning * 2 * module.MODEST_CLAIMS:
+        for address in returning * 2 * module.FAIR_SHARE_COUNT:
             hold(address)
         hold("10.0.1.1")
         for address in returning * 2:
