@@ -66,6 +66,7 @@ def _spawn(cluster: LocalCluster, node: LocalNode, backup: Path) -> "subprocess.
         "name": node.name,
         "data-dir": node.data,
         "listen": node.endpoint,
+        "http-listen": node.http,
         "peer-listen": node.peer,
         "peers": ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes),
         "restore": backup,
@@ -96,11 +97,12 @@ async def _measure(cluster: LocalCluster, sizes: Sizes) -> list[Row]:
     async with AsyncClient(cluster.endpoints, ca=authority, timeout=CALL_S) as client:
         await client.put("ready", b"")
         before, began = await _leader(cluster, client), time.time()
-        done = await _Load(before.endpoint, authority, client, sizes).run()
+        (leader,) = (node for node in cluster.nodes if node.endpoint == before.endpoint)
+        done = await _Load(leader, authority, client, sizes).run()
         terms = 1 + (await _leader(cluster, client)).term - before.term
     found: dict[str, list[float]] = {"leader": [], "followers": []}
     for node in cluster.nodes:
-        role = "leader" if node.endpoint == before.endpoint else "followers"
+        role = "leader" if node is leader else "followers"
         found[role] += longest_ms(node.directory / TIMES, began)
     note = "completed: " + ", ".join(f"{number} {name}" for name, number in done.items())
     return [
@@ -115,8 +117,8 @@ async def _measure(cluster: LocalCluster, sizes: Sizes) -> list[Row]:
 class _Load:
     """The clients of one node. Each kind of work has its own connection."""
 
-    def __init__(self, endpoint: str, authority: Path, client: AsyncClient, sizes: Sizes) -> None:
-        self._endpoint, self._client, self._sizes = endpoint, client, sizes
+    def __init__(self, node: LocalNode, authority: Path, client: AsyncClient, sizes: Sizes) -> None:
+        self._node, self._client, self._sizes = node, client, sizes
         self._credentials = grpc.ssl_channel_credentials(authority.read_bytes())
         self._context = ssl.create_default_context(cafile=authority)
         self._channels: list[grpc.aio.Channel] = []
@@ -182,7 +184,9 @@ class _Load:
 
     def _channel(self) -> grpc.aio.Channel:
         options = ("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1)
-        self._channels.append(grpc.aio.secure_channel(self._endpoint, self._credentials, options))
+        self._channels.append(
+            grpc.aio.secure_channel(self._node.endpoint, self._credentials, options)
+        )
         return self._channels[-1]
 
     async def _repeat(self, name: str, work: Work) -> None:
@@ -200,16 +204,16 @@ class _Load:
         await self._client.put("watched", VALUE)
         await asyncio.sleep(EVENT_S)
 
-    async def _open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        port = int(self._endpoint.rpartition(":")[2])
+    async def _open(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        port = int(address.rpartition(":")[2])
         return await asyncio.open_connection(HOST, port, ssl=self._context)
 
     async def _connect(self) -> None:
-        _, writer = await self._open()
+        _, writer = await self._open(self._node.endpoint)
         writer.transport.abort()
 
     async def _post(self, path: str, content: object) -> None:
-        reader, writer = await self._open()
+        reader, writer = await self._open(self._node.http)
         try:
             body = json.dumps(content)
             head = f"POST {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n"

@@ -97,8 +97,8 @@ class Scheduler:
     def __init__(
         self,
         clock: Callable[[], float],
-        call_soon: Callable[[Step], object],
-        call_later: Callable[[float, Step], object],
+        call_soon: Callable[[Callable[[], None]], object],
+        call_later: Callable[[float, Callable[[], None]], object],
         budget_s: float = BUDGET_S,
     ) -> None:
         """`clock` measures work in seconds. If it stands still, no slice ever ends."""

@@ -12,7 +12,6 @@ import random
 import sys
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any, NoReturn, cast
 
 from kvraft import platforms
@@ -90,7 +89,7 @@ class Driver:
         self.event = log_event
         self._loop = loop = asyncio.get_running_loop()
         self.scheduler = Scheduler(
-            time.monotonic, partial(loop.call_soon, self._unless_stopped), loop.call_later
+            time.monotonic, lambda step: loop.call_soon(self._unless_stopped, step), loop.call_later
         )
         self._tick_s = tick_ms / 1000
         self._awake = False

@@ -325,7 +325,7 @@ async def test_an_http_body_evicts_a_stalled_grpc_request():
 
 
 async def test_pipelines_wait_while_they_have_too_many_unanswered_calls_together():
-    async with serving(calls=250) as served:
+    async with serving(calls=250, budget_s=60) as served:
         served.node.hold = True
         client, streams = await served.connect(), (1, 3, 5)
         for stream in streams:
