@@ -13,7 +13,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | `LoginCommand` | any valid caller |
 | attaching a key or lock to a lease | to be its owner, or else the rights to revoke it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
-| `Compact`, `Configure`, `HashMarker`, `Upgrade` | OPERATE |
+| `Compact`, `Configure`, `HashMarker`, `RaiseRevision`, `Upgrade` | OPERATE |
 | `AccessCommand`, invariants, guards, limits | ADMIN |
 
 Owners:
@@ -59,6 +59,7 @@ from kvraft.core.commands import (
     MemberDisk,
     NameCluster,
     Put,
+    RaiseRevision,
     Reason,
     Release,
     Request,
@@ -413,7 +414,8 @@ RULES: Final[dict[type, Rule]] = {
     Resolve: _resolve,
     **dict.fromkeys((LeaseGrant, EtcdLeaseGrant, SessionOpen, *get_args(LoginCommand)), _anybody),
     **dict.fromkeys(
-        (Compact, Configure, HashMarker, Upgrade), lambda check, _: check.range(Verb.OPERATE)
+        (Compact, Configure, HashMarker, RaiseRevision, Upgrade),
+        lambda check, _: check.range(Verb.OPERATE),
     ),
     **dict.fromkeys(
         (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits),

@@ -495,6 +495,13 @@ class SetLimits:
     limits: tuple[Limit, ...]
 
 
+@value
+class RaiseRevision:
+    """Raise the store's revision to at least `revision`. The skipped revisions have no events."""
+
+    revision: int
+
+
 Mutation = (
     Put
     | Delete
@@ -543,6 +550,7 @@ BareCommand = (
     | Upgrade
     | SetLimits
     | NameCluster
+    | RaiseRevision
     | Configure
 )
 
@@ -714,9 +722,10 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     **ETCD_LAYOUTS,
     **ACCESS_LAYOUTS,
     **LIFE_CYCLE_LAYOUTS,
+    55: layout(RaiseRevision, revision=INT64),
 }
 _EXTENDED_CONFIGURE, _AS = 30, 37
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5}
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6}
 _SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 

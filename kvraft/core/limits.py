@@ -8,6 +8,10 @@ REVISION_LEAP = 1 << 32
 """A restore adds this offset to revisions and token counters, so that the restored cluster never
 reuses a number that the original cluster issued before or after the backup.
 """
+RAISED_REVISION_MAX = 1 << 52
+"""The highest revision that a client may ask for. A revision never falls again, and JavaScript's
+numbers are exact only below 2^53.
+"""
 RESTORED_ID_RANGES = 1 << 20
 """Number of ranges, each with as many IDs, from which a restored cluster's ID selects the range of
 its users and tokens. Two clusters from the same backup therefore issue different IDs.

@@ -50,6 +50,7 @@ from kvraft.core.commands import (
     MemberDisk,
     NameCluster,
     Peer,
+    RaiseRevision,
     Reason,
     Release,
     Request,
@@ -97,6 +98,7 @@ from kvraft.core.results import (
     Page,
     Refused,
     Result,
+    RevisionResult,
     UpgradeResult,
     bounded_unmet,
 )
@@ -280,6 +282,9 @@ class StateMachine:
                 return self._upgrade(command)
             case SetLimits():
                 return self._set_limits(command)
+            case RaiseRevision():
+                context.revision = max(context.revision, command.revision)
+                return RevisionResult(context.revision)
             case NameCluster():
                 return self._name_cluster(command)
         if isinstance(command, LoginCommand):
@@ -621,27 +626,6 @@ class StateMachine:
         Between calls, the state may change or be replaced by a snapshot.
         """
         return page.read(self._history, self._keyspace, self.revision)
-
-    def get_at(self, key: bytes, revision: int) -> KeyValue | None:
-        """Read a key at a past revision in a single step, without a bound on the work."""
-        entries = self.page_at(key, key + b"\0", revision, limit=1, max_bytes=1).entries
-        return entries[0] if entries else None
-
-    def page_at(
-        self,
-        start: bytes,
-        end: bytes | None,
-        revision: int,
-        *,
-        limit: int,
-        max_bytes: int,
-        keys_only: bool = False,
-    ) -> Page:
-        """Read a page at a past revision in a single step, without a bound on the work."""
-        page = PageRead(start, end, revision, limit=limit, max_bytes=max_bytes, keys_only=keys_only)
-        while not self.read_past(page):
-            pass
-        return page.page()
 
     def history_after(self, revision: int, limit: int) -> list[Revision]:
         """Return the changes after `revision`, grouped by revision."""

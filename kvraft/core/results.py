@@ -294,6 +294,11 @@ class NameResult:
 
 
 @value
+class RevisionResult:
+    revision: int
+
+
+@value
 class LimitsResult:
     limits: ApplyLimits
 
@@ -340,6 +345,7 @@ Result = (
     | UpgradeResult
     | LimitsResult
     | NameResult
+    | RevisionResult
     | Refused
 )
 
@@ -567,6 +573,7 @@ _LAYOUTS: dict[int, Form[Any]] = {
     22: layout(UpgradeResult, version=INT64),
     23: layout(LimitsResult, limits=LIMITS),
     24: layout(NameResult, name=TEXT_8),
+    29: layout(RevisionResult, revision=INT64),
 }
 
 _RESULT_VERSION = 2

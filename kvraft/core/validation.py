@@ -39,6 +39,7 @@ from kvraft.core.commands import (
     NameCluster,
     Operation,
     Put,
+    RaiseRevision,
     Release,
     Request,
     RequestId,
@@ -69,7 +70,13 @@ from kvraft.core.field_checks import (
 )
 from kvraft.core.json_value import Unreadable, parse, pointer_fault
 from kvraft.core.layouts import INT64_MAX, INT64_MIN
-from kvraft.core.limits import JSON_DEPTH, MEMBERS_MAX, OF_ALL_VERSIONS, RequestLimits
+from kvraft.core.limits import (
+    JSON_DEPTH,
+    MEMBERS_MAX,
+    OF_ALL_VERSIONS,
+    RAISED_REVISION_MAX,
+    RequestLimits,
+)
 from kvraft.core.results import Refused
 from kvraft.core.versions import NEWEST_VERSION
 
@@ -728,6 +735,8 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             return not_within("version", command.version, NEWEST_VERSION)
         case SetLimits():
             return _limits(command)
+        case RaiseRevision():
+            return not_within("revision", command.revision, RAISED_REVISION_MAX)
         case NameCluster():
             return _name(command.name)
         case _:

@@ -28,6 +28,7 @@ from kvraft.core.commands import (
     NameCluster,
     Operation,
     Put,
+    RaiseRevision,
     Release,
     Request,
     Resolve,
@@ -268,4 +269,5 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     Upgrade: Traits(),
     SetLimits: Traits(),
     NameCluster: Traits(),
+    RaiseRevision: Traits(),
 }

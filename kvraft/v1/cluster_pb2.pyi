@@ -215,6 +215,18 @@ class HoldUpgradeResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
+class RaiseRevisionRequest(_message.Message):
+    __slots__ = ("revision",)
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+
+class RaiseRevisionResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
 class MembersRequest(_message.Message):
     __slots__ = ("linearizable", "no_linger")
     LINEARIZABLE_FIELD_NUMBER: _ClassVar[int]

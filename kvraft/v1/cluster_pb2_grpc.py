@@ -130,6 +130,11 @@ class ClusterServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeResponse.FromString,
                 _registered_method=True)
+        self.RaiseRevision = channel.unary_unary(
+                '/kvraft.v1.ClusterService/RaiseRevision',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServiceServicer(object):
@@ -281,6 +286,15 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RaiseRevision(self, request, context):
+        """Raises the store's revision, so that it issues no revision that clients remember from another store. The
+        call changes no key, and can be repeated. The cluster's format version (`StatusResponse.command_version`)
+        must be at least 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -378,6 +392,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.HoldUpgrade,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeResponse.SerializeToString,
+            ),
+            'RaiseRevision': grpc.unary_unary_rpc_method_handler(
+                    servicer.RaiseRevision,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -894,6 +913,33 @@ class ClusterService(object):
             '/kvraft.v1.ClusterService/HoldUpgrade',
             kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.HoldUpgradeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RaiseRevision(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/RaiseRevision',
+            kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.FromString,
             options,
             channel_credentials,
             insecure,

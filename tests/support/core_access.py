@@ -40,6 +40,7 @@ from kvraft.core.commands import (
     LeaseGrant,
     LeaseKeepAlive,
     Put,
+    RaiseRevision,
     Request,
     SessionOpen,
     SessionRequestId,
@@ -106,6 +107,8 @@ def life_cycle_log():
         (As(ALICE, LeaseKeepAlive(9)), As(carl, Put(b"a/1", b"", ttl_ms=60_000))),
         tuple(As(BOB, Put(key, b"", ttl_ms=60_000)) for key in (b"b/2", b"b/over the quota")),
         (As(ADA, Request(DeleteUser("carl"), None, KeyRequestId(b"d"))),),
+        (As(BOB, RaiseRevision(1 << 41)), As(ADA, RaiseRevision(1 << 40))),
+        (As(ADA, RaiseRevision(1)), As(ADA, Put(b"after the gap", b""))),
     )
 
 

@@ -150,6 +150,8 @@ class Traffic(LockTraffic):
             )
         if roll < 0.7:
             return c.Upgrade(NEWEST_VERSION, choice([(), (), ("n3",), ("n1", "n9")]))
+        if roll < 0.76 and self.model and self.model.version >= c.version_of(c.RaiseRevision(1)):
+            return c.RaiseRevision(max(1, self.model.revision + choice([-1, 0, 1, 7])))
         names = ["leases", "holders_per_lock", "waiters_per_lock", "key_retention_ms", "none"]
         return c.SetLimits((c.Limit(choice(names), choice([1, 2, 3, 4, 0])),))
 

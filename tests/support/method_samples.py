@@ -50,6 +50,7 @@ SERVICES = {
         "Status Members WatchMembers Limits Contention ListGuards ListInvariants": ("user", {}),
         "AddMembers RemoveMember ReplaceMember Begin ConfirmMove": ("operate", {}),
         "TransferLeadership HoldUpgrade StateHash": ("operate", {}),
+        "RaiseRevision": ("operate", {"revision": 1}),
         "Snapshot": ("backup", {}),
         "SetLimits": ("admin", {"limits": {"leases": 30_000}}),
         "SetInvariant": ("admin", {"invariant": {"key": b"x"}}),

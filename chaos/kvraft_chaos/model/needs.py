@@ -64,7 +64,7 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
             return [on_range(READ, key)]
         case c.Acquire():
             return [on_range(LOCK, name) for name in part.names]
-    if isinstance(part, etcd.Compact | c.Configure | c.HashMarker | c.Upgrade):
+    if isinstance(part, etcd.Compact | c.Configure | c.HashMarker | c.RaiseRevision | c.Upgrade):
         return [Grant(Verb.OPERATE)]
     is_setting = isinstance(part, AccessCommand | c.SetInvariant | c.GuardPrefix | c.SetLimits)
     return [Grant(Verb.ADMIN)] if is_setting else []

@@ -24,6 +24,7 @@ from kvraft.core.results import (
     Replayed,
     Resolved,
     Result,
+    RevisionResult,
     UpgradeResult,
 )
 from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
@@ -190,6 +191,7 @@ class Model(Accounts):
             c.Upgrade: self.upgrade,
             c.SetLimits: self.set_limits,
             c.NameCluster: self.name_cluster,
+            c.RaiseRevision: self.raise_revision,
             etcd.EtcdPut: self.etcd_write,
             etcd.EtcdDelete: self.etcd_write,
             etcd.EtcdTxn: self.etcd_write,
@@ -247,6 +249,11 @@ class Model(Accounts):
         if not self.cluster_name:
             self.cluster_name = command.name
         return NameResult(self.cluster_name)
+
+    def raise_revision(self, command: c.RaiseRevision) -> RevisionResult:
+        """Skip to a later revision, which has the same keys."""
+        self.revision += max(0, command.revision - self.revision)
+        return RevisionResult(self.revision)
 
     def set_limits(self, command: c.SetLimits) -> LimitsResult:
         """Change some limits."""

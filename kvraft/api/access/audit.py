@@ -35,6 +35,7 @@ from kvraft.core.commands import (
     GuardPrefix,
     LeaseRevoke,
     Outcome,
+    RaiseRevision,
     Reason,
     Release,
     SetInvariant,
@@ -51,7 +52,9 @@ Value = str | bytes | int | Sequence[str] | None
 OK: Final = "OK"
 Revocation = LeaseRevoke | Release
 """The commands that are recorded only if they end another user's lease or lock."""
-Audited = AccessCommand | SetLimits | SetInvariant | GuardPrefix | Compact | Revocation
+Audited = (
+    AccessCommand | SetLimits | SetInvariant | GuardPrefix | Compact | RaiseRevision | Revocation
+)
 AUDITED: Final = frozenset(get_args(Audited))
 """The types of the commands that are recorded as changes."""
 _NAMED_AS: Final[Mapping[type, type]] = {
@@ -265,7 +268,7 @@ def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0
                 "per_key": per_key or None,
                 "removed": removed_guard,
             }
-        case Compact(revision):
+        case Compact(revision) | RaiseRevision(revision):
             return {"revision": revision}
         case LeaseRevoke(lease_id):
             return {"lease_id": lease_id}

@@ -25,6 +25,7 @@ from kvraft.core.commands import (
     Limit,
     Member,
     Outcome,
+    RaiseRevision,
     Reason,
     SetInvariant,
     SetLimits,
@@ -39,7 +40,7 @@ from kvraft.core.members import (
     with_learners,
     without,
 )
-from kvraft.core.results import GuardResult, InvariantResult, LimitsResult, Refused
+from kvraft.core.results import GuardResult, InvariantResult, LimitsResult, Refused, RevisionResult
 from kvraft.core.validation import shown
 from kvraft.core.versions import known_version
 from kvraft.problems import Problem
@@ -373,6 +374,14 @@ class ClusterService:
         # from the request.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         response.limits.extend(self._shown(replace(result.limits, **newer)))
+        return response
+
+    async def RaiseRevision(
+        self, request: cluster_pb2.RaiseRevisionRequest, context: RequestContext
+    ) -> cluster_pb2.RaiseRevisionResponse:
+        answer = await self.calls.submit(context, RaiseRevision(request.revision))
+        response = cluster_pb2.RaiseRevisionResponse()
+        self.calls.result_of(response.header, answer, RevisionResult)
         return response
 
     async def HoldUpgrade(

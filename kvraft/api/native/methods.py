@@ -109,6 +109,7 @@ def native_methods(
         row(admin["Limits"], cluster.Limits, TASK, ANY_USER),
         row(admin["SetLimits"], cluster.SetLimits, TASK, PER_REQUEST),
         row(admin["HoldUpgrade"], cluster.HoldUpgrade, TASK, OPERATE),
+        row(admin["RaiseRevision"], cluster.RaiseRevision, TASK, PER_REQUEST),
         row(watch["Watch"], watches.Watch, STREAM, PER_REQUEST, encode=bytes),
         rare(watch["History"], watches.History, TASK, PER_REQUEST),
         rare(auth["Login"], access.Login, TASK, PUBLIC),

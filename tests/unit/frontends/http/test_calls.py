@@ -104,7 +104,7 @@ async def test_every_unary_method_is_compared(http):
     }
     named = {f"/kvraft.v1.{service}/{each}" for service in UNARY for each in UNARY[service]}
     others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
-              "GuardPrefix", "Limits", "Begin", "ConfirmMove",
+              "GuardPrefix", "Limits", "Begin", "ConfirmMove", "RaiseRevision",
               "AddMembers", "RemoveMember",
               "ReplaceMember", "Login", "History", "ListRuns", "ListDeadLetters"}  # fmt: skip
     assert named <= unary
