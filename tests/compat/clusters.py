@@ -40,7 +40,7 @@ class Cluster:
         self.endpoints, self._probes = endpoints, probes
         self.is_closed = False
         """Whether clients must authenticate."""
-        self._folder, self._commands = folder, commands
+        self.folder, self._commands = folder, commands
         self._processes: dict[int, subprocess.Popen] = {}
 
     def __enter__(self) -> Self:
@@ -70,9 +70,9 @@ class Cluster:
     def restart(self, node: int) -> None:
         """Start a stopped node with its data, without waiting until it is ready."""
         assert node not in self._processes
-        with (self._folder / f"{node}.log").open("ab") as log:
+        with (self.folder / f"{node}.log").open("ab") as log:
             self._processes[node] = subprocess.Popen(
-                self._commands[node], cwd=self._folder, env=environment(), stdout=log, stderr=log
+                self._commands[node], cwd=self.folder, env=environment(), stdout=log, stderr=log
             )
         self._reaper.watch(self._processes[node].pid)
 
@@ -91,8 +91,13 @@ class Cluster:
 
         return until(sole_leader, LIMIT_S)[0]
 
+    def option(self, node: int, name: str) -> str:
+        """Return the value of a flag that the node gets in the form `--NAME=VALUE`."""
+        flags = dict(word.split("=", 1) for word in self._commands[node] if "=" in word)
+        return flags[f"--{name}"]
+
     def log(self, node: int) -> str:
-        return (self._folder / f"{node}.log").read_text(errors="replace")
+        return (self.folder / f"{node}.log").read_text(errors="replace")
 
     def _get(self, node: int, path: str) -> str:
         """Return the body of a successful response, or else an empty string."""
@@ -155,9 +160,9 @@ def etcd_cluster(
     return Cluster(folder, clients, probes, commands)
 
 
-def issue_certificates(folder: Path, *users: str) -> Path:
+def issue_certificates(folder: Path, *users: str, authority: trustme.CA | None = None) -> Path:
     """Write a CA, and a certificate for the server and for each user, whose common name it is."""
-    authority = trustme.CA()
+    authority = authority or trustme.CA()
     authority.cert_pem.write_to_path(folder / "ca.pem")
     for name in ("server", *users):
         hosts = ["127.0.0.1"] if name == "server" else []

@@ -44,6 +44,9 @@ class ControlPlane:
     def restart(self, *flags: str) -> None:
         """Kill both programs, and start the API server with additional flags."""
         self.close()
+        self.start_server(*flags)
+
+    def start_server(self, *flags: str) -> None:
         host, port = self._address.split(":")
         self._start(
             "kube-apiserver",
@@ -64,11 +67,14 @@ class ControlPlane:
             "--controllers=deployment,replicaset,serviceaccount,namespace",
         )
 
+    def stop(self, program: str) -> None:
+        process = self._processes.pop(program)
+        process.kill()
+        process.wait()
+
     def close(self) -> None:
-        while self._processes:
-            _, process = self._processes.popitem()
-            process.kill()
-            process.wait()
+        for program in list(self._processes):
+            self.stop(program)
 
     def log(self, program: str = "kube-apiserver") -> str:
         return (self._folder / f"{program}.log").read_text(errors="replace")

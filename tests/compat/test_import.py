@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -14,10 +15,11 @@ from compat.clusters import LIMIT_S, addresses
 from compat.tools import environment
 from waiting import until
 
-from kvraft.cli.data.from_etcd import copying
-from kvraft.cli.data.from_etcd.access import Access
-from kvraft.cli.data.from_etcd.connection import Connection
-from kvraft.cli.data.from_etcd.reading import paged, range_of
+from kvraft.cli.data.migration import copying
+from kvraft.cli.data.migration.access import Access
+from kvraft.cli.data.migration.connection import Connection
+from kvraft.cli.data.migration.journal import JOURNALS
+from kvraft.cli.data.migration.reading import count_of, paged, range_of
 from kvraft.etcd import kv_pb2
 
 LEASE = 0x694D77AA9E38260F
@@ -73,7 +75,8 @@ def put(store, values, lease=0):
 
 
 def contents(store):
-    return {each.key: (each.value, each.lease) for each in paged(store.range, range_of(b""))}
+    entries = paged(store.range, range_of(b""))
+    return {it.key: (it.value, it.lease) for it in entries if not it.key.startswith(JOURNALS)}
 
 
 def numbered(count, size=100, prefix=b"/registry/"):
@@ -125,9 +128,12 @@ def test_writes_during_the_import_and_a_second_run(start_cluster, connect, contr
 
     assert (done.exit_code, contents(copy)) == (0, expected)
     assert "(1 key written, 10 deleted), and kvraft LACKS THESE CHANGES" in done.stderr
-    assert kvraft(*words_of(source, target), "--overwrite").exit_code == 2
-    assert kvraft(*words_of(source, target), "--overwrite", "--delete-extra").exit_code == 0
+    assert kvraft(*words_of(source, target)).stdout.startswith("loaded 1 key, 989 already present")
     assert contents(copy) == contents(etcd)
+    resumed = ("watch", "a", f"--rev={count_of(etcd, b'')[0] + 1}")
+    with pytest.raises(subprocess.CalledProcessError) as ended:
+        control(target.endpoints, *resumed, "-w", "json")
+    assert json.loads(ended.value.output)["CompactRevision"] > 0
     swapped = kvraft("import", "--from-etcd", *target.endpoints, "--endpoints", *source.endpoints)
     assert (swapped.exit_code, "names an etcd cluster" in swapped.stderr) == (1, True)
 
@@ -146,6 +152,36 @@ def test_a_short_lease_outlives_the_import_and_then_expires(start_cluster, conne
     assert (copy.keep_alive([LEASE]), copy.lease(LEASE).grantedTTL) == (set(), ttl_s)
     assert contents(copy)[b"leader"] == (b"node1", LEASE)
     until(lambda: contents(copy) == {b"config": (b"1", 0)}, LIMIT_S)
+
+
+@pytest.mark.long
+def test_an_import_and_an_export_that_are_killed_are_finished_later(start_cluster, connect):
+    clusters = [start_cluster(each, 1) for each in ("etcd", "kvraft", "etcd")]
+    first, middle, last = map(connect, clusters)
+    put(first, numbered(6_000, size=1_000))
+    queue = [LEASE + 2, LEASE, LEASE + 1]
+    for lease_id in queue:
+        first.grant(lease_id, 600)
+        put(first, {b"lock/%x" % lease_id: b""}, lease_id)
+    importing = words_of(*clusters[:2])
+    exporting = ["export", "--to-etcd", *clusters[2].endpoints, *importing[3:]]
+
+    for words, target in ((importing, middle), (exporting, last)):
+        command, statuses = [sys.executable, "-m", "kvraft", *words], []
+        for keys in (1, 2_000, 4_000, 6_001):
+            with subprocess.Popen(command, env=environment()) as process:
+                while count_of(target, b"")[1] < keys:
+                    assert process.poll() in (None, 0)
+                process.kill()
+            statuses.append(process.returncode)
+        done = kvraft(*words, "-o", "json")
+
+        assert -signal.SIGKILL in statuses
+        assert (done.exit_code, json.loads(done.stdout)["verified"]) == (0, True)
+        assert contents(target) == contents(first)
+        waiters = paged(target.range, range_of(b"lock/"))
+        assert [it.lease for it in sorted(waiters, key=lambda it: it.create_revision)] == queue
+    assert count_of(last, JOURNALS)[1] == 0
 
 
 def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect):
@@ -230,6 +266,11 @@ def test_tls_and_a_user(etcd, start_cluster, connect, control, after_write, tmp_
         options = [word for name, path in files.items() for word in (f"--etcd-{name}", path)]
         options += ["--etcd-password-file", str(tmp_path / "password"), "--prefix", "app/"]
         done = kvraft(*user, *options)
+        assert "roles and users were not copied" in done.stderr, done.output
+        as_administrator = kvraft(*words, *PATIENT, "-o", "json", ETCDCTL_USER="root:r", **tls)
 
     assert done.exit_code == 0, done.output
-    assert contents(connect(target)) == {b"app/a": (b"1", int(lease, 16))}
+    assert contents(connect(target)) == {b"app/a": (b"1", int(lease, 16)), b"other": (b"2", 0)}
+    shown = json.loads(as_administrator.stdout)
+    assert (shown["loaded"], shown["users"]) == (1, ["mover", "root"])
+    assert (shown["roles"], shown["account_problems"]) == (["reader", "root"], [])

@@ -106,6 +106,13 @@ class Member:
     def is_primary(self):
         return self.query("select pg_is_in_recovery()") == "f"
 
+    def answers(self):
+        """Return whether Patroni's own API reports a running PostgreSQL."""
+        with suppress(OSError), closing(HTTPConnection(self._api, timeout=LIMIT_S)) as connection:
+            connection.request("GET", "/health")
+            return connection.getresponse().status == 200
+        return False
+
     def knows_failsafe_members(self, members):
         with closing(HTTPConnection(self._api, timeout=LIMIT_S)) as connection:
             connection.request("GET", "/failsafe")

@@ -10,7 +10,7 @@ import typer
 
 from kvraft.cli.data.batches import batches
 from kvraft.cli.data.exports import Export, ExportError, read
-from kvraft.cli.data.from_etcd import options as etcd
+from kvraft.cli.data.migration import options as etcd
 from kvraft.cli.data.versions import is_below_version
 from kvraft.cli.ui.arguments import Fences, bytes_of, fences_in, path_of
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, printing_result, tell
@@ -67,6 +67,8 @@ def import_keys(
     prefix: etcd.Prefix = None,
     keep_extra: etcd.KeepExtra = False,
     delete_extra: etcd.DeleteExtra = False,
+    compact: etcd.Compact = False,
+    allow_open: etcd.AllowOpen = False,
     etcd_ca: etcd.Ca = None,
     etcd_cert: etcd.Cert = None,
     etcd_key: etcd.Key = None,
@@ -80,12 +82,14 @@ def import_keys(
     exit status is 2. After an interruption, run the command again to load the rest.
 
     --from-etcd reads one revision of etcd, checks kvraft's limits, copies the keys and their
-    leases, and verifies every key. It also exits with status 2 if kvraft has keys that etcd lacks,
-    other than under kvraft/. Each call may take 30 seconds, unless --timeout is given.
+    leases, and verifies every key. It raises kvraft's revision above etcd's and compacts the older
+    revisions, so that a client which remembers one gets an error and reads again. If etcd requires
+    logins, it also copies roles and users, but cannot copy passwords.
 
-    Stop the programs that write to etcd first: later writes are reported, but not copied. Restart
-    all programs when they move to kvraft, because revisions are not copied. Leases keep their IDs,
-    and their TTLs start again when the command ends. Users and roles are not copied.
+    Run the command again after you have stopped the programs that write to etcd. It then copies
+    only the changes and deletions. It exits with status 2 if it would have to change a key that an
+    earlier import has not written, or that was changed since. Leases keep their IDs, and their TTLs
+    start again when the command ends. Each call may take 30 seconds, unless --timeout is given.
     """
     if overwrite and skip_existing:
         raise typer.BadParameter("give --overwrite or --skip-existing, not both")
@@ -93,9 +97,11 @@ def import_keys(
         raise typer.BadParameter("give --keep-extra or --delete-extra, not both")
     access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
     if file is not None and from_etcd is None:
-        if keep_extra or delete_extra or any(each is not None for each in (prefix, *access)):
+        flags = (keep_extra, delete_extra, compact, allow_open)
+        if any(flags) or any(each is not None for each in (prefix, *access)):
             raise typer.BadParameter(
-                "--prefix, --keep-extra, --delete-extra and the --etcd options need --from-etcd"
+                "--prefix, --keep-extra, --delete-extra, --compact, --allow-open and the --etcd "
+                "options need --from-etcd"
             )
         _import_file(
             settings,
@@ -107,12 +113,19 @@ def import_keys(
             fence=fence,
         )
     elif file is None and from_etcd is not None:
-        from kvraft.cli.data.from_etcd.command import import_from_etcd  # noqa: PLC0415 - etcd's API
+        from kvraft.cli.data.migration import from_etcd as command  # noqa: PLC0415 - etcd's API
 
         choices = etcd.Choices(
-            bytes_of(prefix or ""), overwrite, skip_existing, keep_extra, delete_extra, dry_run
+            prefix=bytes_of(prefix or ""),
+            overwrite=overwrite,
+            skip_existing=skip_existing,
+            keep_extra=keep_extra,
+            delete_extra=delete_extra,
+            dry_run=dry_run,
+            allow_open=allow_open,
+            compact=compact,
         )
-        import_from_etcd(settings, etcd.EtcdOptions(from_etcd, *access), choices, fence)
+        command.run(settings, etcd.EtcdOptions("--from-etcd", from_etcd, *access), choices, fence)
     else:
         raise typer.BadParameter("give either FILE or --from-etcd URL")
 

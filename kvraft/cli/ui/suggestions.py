@@ -26,7 +26,6 @@ _TABLE = {
     "show describe info timetolive": ("show", "status"),
     "check verify status": ("status", "check"),
     "load": ("import",),
-    "export": ("kvraft list -o json",),
     "backup": ("save", "kvraft snapshot save"),
     "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
     "auth acl": ("access",),

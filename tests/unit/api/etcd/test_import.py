@@ -1,91 +1,35 @@
 """`kvraft import --from-etcd`, with a second store in memory in the place of etcd."""
 
-import asyncio
 import json
+import os
+import pty
 import subprocess
 import sys
-import threading
-from contextlib import contextmanager
 from dataclasses import replace
+from itertools import count
 
-import grpc
 import pytest
 from command_line import kvraft
-from scripted_node import LIGHT
-from waiting import until
+from migration_stores import PATIENT, killed_after, running_store
 
-from kvraft.api.etcd.services import EtcdServices
-from kvraft.api.services import Services
-from kvraft.cli.data.from_etcd import connection, copying, reading, report
-from kvraft.cli.data.from_etcd.access import Access, Login, etcd_access
-from kvraft.cli.data.from_etcd.connection import Connection, Rejected, Unanswered
-from kvraft.cli.data.from_etcd.options import EtcdOptions
-from kvraft.core.limits import RequestLimits
-from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
-from kvraft.frontends.grpc.server import Nghttp2Server
-from kvraft.node.in_memory import MemoryNode
+from kvraft.cli.data.migration import (
+    connection,
+    copying,
+    from_etcd,
+    journal,
+    plan,
+    progress,
+    reading,
+)
+from kvraft.cli.data.migration.access import Access, Login, etcd_access
+from kvraft.cli.data.migration.connection import Connection, Rejected, Unanswered
+from kvraft.cli.data.migration.options import EtcdOptions
+from kvraft.core.limits import REVISION_LEAP, RequestLimits
+from kvraft.etcd.permission_pb2 import Permission
 from kvraft_client import Client
+from kvraft_client.errors import UpgradePending
 
 LEASE = 0x694D77AA9E38260F
-PATIENT = ("--timeout", "120")
-
-
-class Store:
-    def __init__(self, node, address, channel, client):
-        self.node, self.address, self.client = node, address, client
-        self.kv, self.leases = kv_pb2_grpc.KVStub(channel), lease_pb2_grpc.LeaseStub(channel)
-
-    def put(self, values, lease=0):
-        for key, value in values.items():
-            self.kv.Put(kv_pb2.PutRequest(key=key, value=value, lease=lease))
-
-    def delete(self, key):
-        self.kv.DeleteRange(kv_pb2.DeleteRangeRequest(key=key))
-
-    def grant(self, lease_id, ttl_s=600):
-        self.leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl_s))
-
-    def revoke(self, lease_id):
-        self.leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease_id))
-
-    def lease(self, lease_id):
-        return self.leases.LeaseTimeToLive(lease_pb2.LeaseTimeToLiveRequest(ID=lease_id))
-
-    def compact(self):
-        self.kv.Compact(kv_pb2.CompactionRequest(revision=self.node.machine.revision))
-
-    def entries(self):
-        return self.kv.Range(kv_pb2.RangeRequest(key=b"\0", range_end=b"\0")).kvs
-
-    def values(self):
-        return {each.key: each.value for each in self.entries()}
-
-
-@contextmanager
-def running_store():
-    async def serve():
-        node = MemoryNode()
-        server = Nghttp2Server(Services(node, limits=LIGHT, etcd=EtcdServices), "127.0.0.1:0")
-        await server.start()
-        started.append((node, server.address))
-        await is_over.wait()
-        await server.stop(0)
-        node.environment.stop()
-
-    started, is_over, loop = [], asyncio.Event(), asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_until_complete, args=(serve(),))
-    thread.start()
-    try:
-        node, address = until(lambda: started)[0]
-        with (
-            grpc.insecure_channel(address, connection.CHANNEL_OPTIONS) as channel,
-            Client(address, timeout=60) as client,
-        ):
-            yield Store(node, address, channel, client)
-    finally:
-        loop.call_soon_threadsafe(is_over.set)
-        thread.join()
-        loop.close()
 
 
 @pytest.fixture
@@ -142,7 +86,7 @@ def test_a_closed_cluster_gets_the_credential(source, target, run, tmp_path):
 
         assert run().exit_code == 1
         assert run("--token-file", str(token)).exit_code == 0
-        assert {each.key: each.value for each in kv.list("")} == ABC
+        assert {key: kv.get(key).value for key in ABC} == ABC
 
 
 def test_an_import_replaces_a_token_that_kvraft_no_longer_accepts(target):
@@ -319,7 +263,7 @@ def test_later_writes_are_reported_and_not_copied(run, source, target, after_wri
     assert (done.exit_code, target.values()) == (0, ABC)
     warning = done.stderr.splitlines()[-1]
     assert "WARNING: etcd has changed since revision 4 (2 keys written, 1 deleted)" in warning
-    assert "WARNING" not in run("--overwrite", "--delete-extra").stderr
+    assert "WARNING" not in run().stderr
     assert target.values() == source.values()
 
 
@@ -358,6 +302,340 @@ def test_an_interrupted_import_is_finished_later(run, source, target, after_writ
     assert (stopped.exit_code, len(target.values())) == (status, 1)
     assert "run the command again" in stopped.stderr
     assert run().stdout.startswith("loaded 2 keys, 1 already present; verified 3 keys")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_repeated", [pytest.param(False, marks=pytest.mark.long), True])
+def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch, is_repeated):
+    monkeypatch.setattr(copying, "OPERATIONS", 2)
+    monkeypatch.setattr(Connection, "requires_logins", lambda _: True)
+    for writes in count(1):
+        with running_store() as source, running_store() as target:
+            words = ("import", "--endpoints", target.address, "--from-etcd", source.address)
+            source.put(ABC)
+            source.join(b"lock", 9, 7, 8)
+            source.add_role("app", b"app/")
+            source.add_user("app", "app")
+            if is_repeated:
+                assert kvraft(*words, *PATIENT).exit_code == 0
+                source.put({b"a": b"new", b"d": b"4"})
+                source.api.auth("UserRevokeRole", name="app", role="app")
+                target.revoke(9)
+            with killed_after(monkeypatch, writes):
+                status = kvraft(*words, *PATIENT).exit_code
+            if status == 0:
+                break
+            source.put({b"b": b"newer"})
+            source.delete(b"a")
+
+            done = kvraft(*words, *PATIENT)
+
+            assert (status, done.exit_code) == (137, 0), done.output
+            assert (target.values(), target.rights()) == (source.values(), source.rights())
+            assert target.queue(b"lock") == [9, 7, 8]
+            assert target.is_compacted(source.node.machine.revision + 1)
+    assert writes > 10
+
+
+# -- Revisions
+
+
+def test_no_revision_of_etcd_is_used_again(run, source, target):
+    for values in (ABC, {b"a": b"new"}):
+        for _ in range(20):
+            source.put(values)
+        last = source.node.machine.revision
+
+        shown = json.loads(run("-o", "json").stdout)
+
+        assert (shown["loaded"], shown["revision_raised"]) == (len(values), True)
+        assert min(each.create_revision for each in target.entries()) > last
+        assert (shown["compacted"], target.is_compacted(last + 1)) == (True, True)
+
+
+def test_equal_keys_with_revisions_of_etcd_are_written_again(run, source, target):
+    for store in (source, source, target):  # as after an import by release 0.4
+        store.put(ABC)
+
+    assert run().exit_code == 0
+    assert min(each.mod_revision for each in target.entries()) > source.node.machine.revision
+
+
+def test_a_prefix_in_a_store_in_use_is_compacted_only_on_request(run, source, target):
+    source.put({b"a/1": b"1", b"b/1": b"1"})
+    target.put({b"other": b""})
+
+    def compacts(*words):
+        shown = json.loads(run("--prefix", "a/", "-o", "json", *words).stdout)
+        assert shown["kvraft_revision"] > REVISION_LEAP
+        assert shown["compacted"] == target.is_compacted(2)
+        return shown["compacted"]
+
+    assert [compacts(), compacts("--compact"), compacts()] == [False, True, True]
+
+
+def test_a_prefix_in_an_unused_store_is_compacted(run, source, target):
+    source.put({b"a/1": b"1"})
+
+    assert run("--prefix", "a/").exit_code == 0
+    assert target.is_compacted(source.node.machine.revision + 1)
+
+
+def test_an_older_cluster_gets_the_keys_with_a_warning(run, source, target, monkeypatch):
+    def refuse(*_):
+        raise UpgradePending("not yet", reason="UPGRADE_PENDING")
+
+    monkeypatch.setattr(Client, "raise_revision", refuse)
+    source.put(ABC)
+
+    assert (run("--compact").exit_code, target.values()) == (1, {})
+    done = run()
+
+    assert (done.exit_code, target.values()) == (0, ABC)
+    assert done.stderr.count("WARNING") == 2
+    assert json.loads(run("-o", "json").stdout)["loaded"] == 0
+
+
+def test_a_user_of_one_prefix_imports_it_with_a_warning(run, source, target, tmp_path):
+    source.put({b"a/1": b"1"})
+    target.close()
+    target.add_role("a", b"a/")
+    target.add_user("a", "a")
+    (token := tmp_path / "token").write_text(target.client.access.create_token("a").secret)
+
+    done = run("--prefix", "a/", "--token-file", str(token), "-o", "json")
+
+    assert (done.exit_code, target.values()) == (0, {b"a/1": b"1"})
+    assert (json.loads(done.stdout)["revision_raised"], "WARNING" in done.stderr) == (False, True)
+
+
+# -- Repeated imports
+
+
+@pytest.mark.parametrize("memory", [plan.REMEMBERED_BYTES, 0])
+def test_a_second_pass_copies_changes_and_deletions(run, source, target, monkeypatch, memory):
+    monkeypatch.setattr(plan, "REMEMBERED_BYTES", memory)
+    source.put(ABC | {b"kvraft/last/job": b""})
+    run()
+    unchanged = target.entries()[2]
+    source.put({b"a": b"new", b"d": b"4"})
+    source.delete(b"b")
+    source.delete(b"kvraft/last/job")
+
+    shown = json.loads(run("-o", "json").stdout)
+
+    assert (shown["loaded"], shown["deleted"], shown["same"]) == (2, 2, 1)
+    assert (target.values(), target.entries()[1]) == (source.values(), unchanged)
+
+
+@pytest.mark.parametrize(
+    ("change", "flag"),
+    [
+        (lambda store: store.put({b"a": b"mine"}), "--overwrite"),
+        (lambda store: store.put({b"b": b"2"}), "--delete-extra"),
+        (lambda store: store.put({b"z": b""}), "--delete-extra"),
+        (lambda store: store.delete(b"c"), "--overwrite"),
+    ],
+)
+def test_a_change_in_kvraft_since_the_import_needs_a_flag(run, source, target, change, flag):
+    source.put(ABC)
+    run()
+    source.put({b"a": b"new"})
+    source.delete(b"b")
+    change(target)
+    before = target.entries()
+
+    refused = run()
+
+    assert (refused.exit_code, target.entries(), flag in refused.stderr) == (2, before, True)
+    assert (run(flag).exit_code, target.values()) == (0, source.values())
+
+
+def test_the_flags_that_keep_keys_also_keep_imported_keys(run, source, target):
+    source.put(ABC)
+    run()
+    source.put({b"a": b"new"})
+    source.delete(b"b")
+
+    assert (run("--skip-existing", "--keep-extra").exit_code, target.values()) == (0, ABC)
+
+
+def test_a_deleted_copy_is_imported_again(run, source, target):
+    source.put(ABC)
+    run()
+    for key in ABC:
+        target.delete(key)
+
+    assert (run().exit_code, target.values()) == (0, ABC)
+
+
+@pytest.mark.parametrize("has_same_id", [False, True])
+def test_another_etcd_does_not_replace_an_import(run, source, target, has_same_id):
+    source.put(ABC)
+    run()
+    with running_store() as other:
+        if has_same_id:  # as have all etcds with the default settings
+            other.node.machine.cluster_id = source.node.machine.cluster_id
+        other.put({b"a": b"other"})
+        for _ in range(5):
+            other.put({b"z": b""})
+        words = ("import", "--endpoints", target.address, "--from-etcd", other.address, *PATIENT)
+
+        assert (kvraft(*words).exit_code, target.values()) == (2, ABC)
+
+
+def test_the_journal_tells_its_writes_from_those_between_them(run, source, target, monkeypatch):
+    monkeypatch.setattr(copying, "OPERATIONS", 1)
+    txn = Connection.txn
+
+    def with_lost_response(connection, *given):
+        if connection is not target.api:
+            txn(connection, *given)
+            target.put({b"a/other": b""})
+        return txn(connection, *given)
+
+    source.put({b"a/%d" % number: b"" for number in range(3)})
+    with monkeypatch.context() as patch:
+        patch.setattr(Connection, "txn", with_lost_response)
+        patch.setattr(journal.Journal, "mark_verified", lambda _: None)
+        assert run("--prefix", "a/", "--keep-extra").exit_code == 0
+    for key in source.values():
+        source.delete(key)
+
+    shown = json.loads(run("-o", "json").stdout)
+
+    assert (shown["extra_count"], shown["refused_count"]) == (4, 1)
+
+
+def test_leases_that_expired_in_kvraft_return_in_their_order(run, source, target):
+    source.join(b"lock", 9, 7)
+    source.join(b"lock/inner", 6)
+    source.join(b"lock", 8)
+    source.join(b"other", 5, 4)
+    source.grant(3)
+    run()
+    for lease_id in (7, 3):
+        target.revoke(lease_id)
+
+    shown = json.loads(run("-o", "json").stdout)
+
+    assert (target.queue(b"lock"), target.queue(b"other")) == ([9, 7, 6, 8], [5, 4])
+    assert (shown["loaded"], target.lease(3).grantedTTL) == (3, 600)
+
+
+def test_a_holder_that_queued_again_moves_to_the_end(run, source, target):
+    source.join(b"lock", 9, 7)
+    run()
+    source.delete(b"lock/9")
+    source.put({b"lock/9": b""}, 9)
+
+    assert (run().exit_code, target.queue(b"lock")) == (0, [7, 9])
+
+
+def test_a_lease_whose_keys_have_all_changed_is_still_the_same(run, source, target):
+    source.grant(LEASE)
+    source.put({b"a": b""}, LEASE)
+    run()
+    source.delete(b"a")
+    source.put({b"b": b""}, LEASE)
+
+    assert (run().exit_code, target.values()) == (0, {b"b": b""})
+
+
+def test_a_lease_that_expires_after_the_check_is_restored(run, source, target, monkeypatch):
+    source.grant(LEASE)
+    source.put(ABC, LEASE)
+    run()
+    monkeypatch.setattr(Client, "raise_revision", lambda *_: target.revoke(LEASE))
+
+    assert (run().exit_code, target.values()) == (0, ABC)
+
+
+# -- Roles and users
+
+
+@pytest.fixture
+def run_as_root(run, source, monkeypatch):
+    """Close the source, and return a function like `run`."""
+    source.put({b"app/a": b"1"})
+    source.add_role("viewer", b"app/", Permission.READ)
+    source.add_role("wide", b"a")
+    source.add_role("other", b"other/")
+    source.add_user("app", "viewer", "wide")
+    source.add_user("other", "other")
+    source.add_user("root", "root")
+    token = source.close("boss")
+
+    def access(options):
+        return replace(etcd_access(options), token=token)
+
+    monkeypatch.setattr(from_etcd, "etcd_access", access)
+    return run
+
+
+def test_roles_and_users_follow_the_source(run_as_root, source, target):
+    shown = json.loads(run_as_root("-o", "json").stdout)
+
+    assert shown["users"] == shown["users_without_password"] == ["app", "boss", "other", "root"]
+    assert target.rights()["app"] == source.rights()["app"] == {"read app/*", "read a*", "write a*"}
+
+    target.client.access.set_password("app", "secret")
+    target.client.access.update_role("wide", grant="lock a/")
+    source.api.auth("RoleRevokePermission", role="wide", key=b"a", range_end=b"b")
+    source.api.auth("UserDelete", name="other")
+    shown = json.loads(run_as_root("-o", "json").stdout)
+
+    assert shown["users_without_password"] == ["boss", "root"]
+    assert target.rights()["app"] == {"read app/*", "lock a/*"}
+    assert "other" not in target.rights()
+
+
+def test_roles_and_users_of_kvraft_are_neither_changed_nor_granted(run_as_root, target):
+    target.add_role("wide", b"secret/")
+    target.add_user("other")
+
+    shown = json.loads(run_as_root("-o", "json").stdout)
+
+    assert (target.rights()["app"], target.rights()["other"]) == ({"read app/*"}, set())
+    assert len(shown["account_problems"]) == 2
+
+
+def test_a_prefix_limits_the_rights(run_as_root, target):
+    assert run_as_root("--prefix", "app/").exit_code == 0
+    assert target.rights() == {"app": {"read app/*", "write app/*"}}
+
+
+def test_only_an_open_target_causes_warnings(run_as_root, target, tmp_path):
+    lines = run_as_root().stderr.splitlines()
+    assert lines[0] == lines[-1] == f"kvraft: {from_etcd.OPEN_TARGET}"
+
+    (token := tmp_path / "token").write_text(target.close("alice"))
+    assert "WARNING" not in run_as_root("--token-file", str(token)).stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("typed", "flags", "status"), [("n", [], 2), ("y", [], 0), ("n", ["--allow-open"], 0)]
+)
+def test_a_terminal_is_asked_before_an_open_target_is_filled(source, target, typed, flags, status):
+    source.put(ABC)
+    source.close()
+    source.client.access.set_password("root", "secret")
+    command = [sys.executable, "-m", "kvraft", "import", "--endpoints", target.address, *PATIENT]
+    command += ["--from-etcd", source.address, *flags]
+    keyboard, terminal = pty.openpty()
+    try:
+        os.write(keyboard, f"{typed}\n".encode())
+        variables = os.environ | {"ETCDCTL_USER": "root:secret"}
+        done = subprocess.run(command, stdin=terminal, stderr=terminal, env=variables, check=False)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+    assert (done.returncode, target.values()) == (status, {} if status else ABC)
+
+
+# -- Limits and options
 
 
 def test_limits_are_checked_before_the_first_write(run, source, target):
@@ -417,7 +695,7 @@ def test_pages_shrink_when_large_values_follow_small_ones(run, source, target, m
 
 def test_progress_is_printed_without_a_terminal(run, source, monkeypatch):
     source.put({b"a": b""})
-    monkeypatch.setattr(report, "LINE_S", 0)
+    monkeypatch.setattr(progress, "LINE_S", 0)
 
     lines = run().stderr.splitlines()[:3]
 
@@ -453,7 +731,9 @@ def test_the_password_comes_from_a_file_or_from_the_environment(tmp_path, monkey
     monkeypatch.setenv("ETCDCTL_PASSWORD", "c")
 
     def login(user=None, file=None):
-        return etcd_access(EtcdOptions("http://h:1", None, None, None, user, file)).login
+        return etcd_access(
+            EtcdOptions("--from-etcd", "http://h:1", None, None, None, user, file)
+        ).login
 
     assert (login(), login("u")) == (Login("root", "a:b"), Login("u", "c"))
     assert login("u", str(tmp_path / "password")) == Login("u", "from a file")

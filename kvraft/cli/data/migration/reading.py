@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from kvraft.cli.data.from_etcd.connection import COMPACTED, Connection, ImportFailed, Rejected
+from kvraft.cli.data.migration.connection import COMPACTED, Connection, CopyFailed, Rejected
 from kvraft.cli.ui.output import count_of_keys
 from kvraft.etcd import kv_pb2
 
@@ -35,7 +35,7 @@ class Pair(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """How etcd's keys at a later revision differ from the keys that the import reads."""
+    """How the source's keys at a later revision differ from the keys that are copied."""
 
     revision: int
     written: int
@@ -107,13 +107,13 @@ def paired(sources: Iterator[Entry], targets: Iterator[Entry]) -> Iterator[Pair]
 
 
 class Source:
-    """etcd's keys with one prefix, as of the revision at which the import began."""
+    """The source's keys with one prefix, as of the revision at which the command began."""
 
     def __init__(self, connection: Connection, prefix: bytes) -> None:
-        self.connection, self.prefix = connection, prefix
+        self.connection, self.name, self.prefix = connection, connection.name, prefix
         self.revision, self.count = count_of(connection, prefix)
         self._readable = self.revision
-        """A revision that etcd has not compacted, and at which the keys are the same."""
+        """A revision that the source has not compacted, and at which the keys are the same."""
 
     def entries(self) -> Iterator[Entry]:
         seen = 0
@@ -121,13 +121,13 @@ class Source:
             seen += 1
             yield entry
         if seen != self.count:
-            raise ImportFailed(
-                f"etcd counted {count_of_keys(self.count)} at revision {self.revision}, but "
+            raise CopyFailed(
+                f"{self.name} counted {count_of_keys(self.count)} at revision {self.revision}, but "
                 f"returned {seen}: compare its members with `etcdctl endpoint hashkv --cluster`"
             )
 
     def changes(self) -> Changes:
-        """Compare the keys with etcd's present keys, which needs no history."""
+        """Compare the keys with the source's present keys, which needs no history."""
         revision, count = count_of(self.connection, self.prefix)
         if revision == self._readable:
             return Changes(revision, 0, 0)
@@ -150,8 +150,8 @@ class Source:
                     raise
             changes = self.changes()
             if not changes.is_empty:
-                raise ImportFailed(
-                    f"etcd has compacted revision {self.revision}, and its keys have changed since "
-                    f"({changes}): stop the programs that write to etcd"
+                raise CopyFailed(
+                    f"{self.name} has compacted revision {self.revision}, and its keys have "
+                    f"changed since ({changes}): stop the programs that write to {self.name}"
                 )
             self._readable = changes.revision

@@ -1,19 +1,20 @@
-"""Copies etcd's leases with their IDs and TTLs, and keeps them alive until the import ends."""
+"""Copies leases with their IDs and TTLs, and keeps them alive until the command ends."""
 
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from typing import Self
 
-from kvraft.cli.data.from_etcd.connection import (
+from kvraft.cli.data.migration.connection import (
     LEASE_EXISTS,
     PERMISSION_DENIED,
     Connection,
-    ImportFailed,
+    CopyFailed,
     Rejected,
+    concurrently,
 )
-from kvraft.cli.data.from_etcd.reading import Entry
+from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.exit_status import note
 from kvraft.etcd import kv_pb2
 from kvraft.formats.printable import printable
@@ -24,7 +25,7 @@ RENEWED_AT_ONCE = 1_000
 
 
 class SourceLeases:
-    """The leases of etcd's keys. Each is looked up once, because leases have no history."""
+    """The leases of the source. Each is looked up once, because leases have no history."""
 
     def __init__(self, source: Connection) -> None:
         self._source = source
@@ -39,13 +40,12 @@ class SourceLeases:
         except Rejected as error:
             if error.text != PERMISSION_DENIED:
                 raise
-            note("leases without keys are not copied, because this etcd user may not list leases")
+            note("leases without keys are not copied, because this user may not list leases")
             return
-        for lease_id in lease_ids:
-            self._look_up(lease_id)
+        concurrently(self._look_up, lease_ids)
 
     def has_expired(self, entry: Entry) -> bool:
-        """Return whether etcd has deleted the key with its lease since the import began."""
+        """Return whether the source has deleted the key with its lease since the command began."""
         if not entry.lease or entry.lease in self.ttls:
             return False
         if entry.lease in self._ended:
@@ -54,9 +54,10 @@ class SourceLeases:
             return False
         present = self._source.range(kv_pb2.RangeRequest(key=entry.key)).kvs
         if present and present[0].lease == entry.lease:
-            raise ImportFailed(
-                f"the key {printable(entry.key)} has the lease {entry.lease:x}, whose TTL etcd "
-                "does not report: write the key again with another lease or with none, or delete it"
+            raise CopyFailed(
+                f"the key {printable(entry.key)} has the lease {entry.lease:x}, whose TTL "
+                f"{self._source.name} does not report: write the key again with another lease or "
+                "with none, or delete it"
             )
         self._ended.add(entry.lease)
         return True
@@ -66,26 +67,28 @@ class SourceLeases:
             self.ttls[lease_id] = ttl_s
         return ttl_s > 0
 
-    def missing_in(self, target: Connection) -> int:
-        """Count the leases that the target lacks. Raise ImportFailed if an ID is taken there.
+    def missing_in(self, target: Connection, copied: Container[int]) -> int:
+        """Count the leases that kvraft lacks. Raise CopyFailed if an ID is taken there.
 
-        A lease in the target counts as a copy from an earlier run if it has the same TTL, and
-        either has no keys or shares a key with etcd's lease.
+        A lease in kvraft counts as a copy from an earlier run if it has the same TTL, and is among
+        `copied`, has no keys, or shares a key with etcd's lease.
         """
-        missing = 0
-        for lease_id, ttl_s in self.ttls.items():
-            found = target.lease(lease_id, keys=True)
+
+        def is_missing(lease_id: int) -> bool:
+            found = target.lease(lease_id, keys=lease_id not in copied)
             if not found.grantedTTL:
-                missing += 1
-            elif found.grantedTTL != ttl_s or (
+                return True
+            if found.grantedTTL != self.ttls[lease_id] or (
                 found.keys
                 and {*found.keys}.isdisjoint(self._source.lease(lease_id, keys=True).keys)
             ):
-                raise ImportFailed(
+                raise CopyFailed(
                     f"kvraft already has a different lease with the ID {lease_id:x}: wait until it "
                     f"expires, or delete it and its keys with `kvraft lease revoke {lease_id}`"
                 )
-        return missing
+            return False
+
+        return sum(concurrently(is_missing, self.ttls))
 
 
 class LeaseKeeper:
@@ -97,7 +100,7 @@ class LeaseKeeper:
         self._periods: dict[int, float] = {}
         self._due: dict[int, float] = {}
         self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="kvraft-import-leases")
+        self._thread = threading.Thread(target=self._run, name="kvraft-migration-leases")
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -110,19 +113,24 @@ class LeaseKeeper:
 
     def hold(self, ttls: Mapping[int, int]) -> None:
         """Grant each lease, or renew it if an earlier run or attempt has granted it."""
-        for lease_id, ttl_s in ttls.items():
-            while not self._is_granted(lease_id, ttl_s):
+
+        def grant(lease_id: int) -> None:
+            while not self._is_granted(lease_id, ttls[lease_id]):
                 pass  # the lease expired between the two calls
+
+        for lease_id, ttl_s in ttls.items():
             self._periods[lease_id] = ttl_s / RENEWALS_PER_TTL
             self._due[lease_id] = time.monotonic() + self._periods[lease_id]
+        concurrently(grant, _renew(self._target, list(ttls)))
 
     def renew_all(self) -> None:
-        """Give the holders a whole TTL to move. Raise ImportFailed if a lease has ended."""
+        """Give the holders a whole TTL to move. Raise CopyFailed if a lease has ended."""
         # Short leases come last, so that the least of their TTL is used up.
         lease_ids = sorted(self._periods, key=self._periods.__getitem__, reverse=True)
         if ended := _renew(self._target, lease_ids):
-            raise ImportFailed(
-                f"the lease {min(ended):x} has expired or was revoked in kvraft during the import"
+            raise CopyFailed(
+                f"the lease {min(ended):x} has expired or was revoked in {self._target.name} "
+                "during the copy"
             )
 
     def _is_granted(self, lease_id: int, ttl_s: int) -> bool:
@@ -138,7 +146,7 @@ class LeaseKeeper:
         while not self._is_over.wait(POLL_S):
             now = time.monotonic()
             due = [lease_id for lease_id, at in self._due.copy().items() if at <= now]
-            with suppress(ImportFailed, ValueError):  # `renew_all` reports any lost lease
+            with suppress(CopyFailed, ValueError):  # `renew_all` reports any lost lease
                 _renew(self._renewing, due)
                 self._due.update((each, now + self._periods[each]) for each in due)
 

@@ -1,16 +1,17 @@
-"""A small client for etcd's API, which serves for both stores of an import.
+"""A small client for etcd's API, which serves for both stores of an import or export.
 
-Every call of an import may be repeated, so the client retries all calls at all endpoints.
+Every call of a copy may be repeated, so the client retries all calls at all endpoints.
 """
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self, TypeVar, cast
 
 import grpc
 from google.protobuf.message import Message
 
-from kvraft.cli.data.from_etcd.access import Access
+from kvraft.cli.data.migration.access import Access
 from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.errors import KvraftError
@@ -21,6 +22,7 @@ CALL_S = 30.0
 ATTEMPTS = 3
 """An attempt gets this fraction (1/3) of the time limit, so that a hung node does not use it up."""
 RETRY_S = 0.05
+CONCURRENT_CALLS = 32
 MESSAGE_BYTES = 32 << 20
 CHANNEL_OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES),
@@ -35,6 +37,8 @@ COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 LEASE_EXISTS = "etcdserver: lease already exists"
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 NO_USER = "etcdserver: user name is empty"
+TOO_LARGE = "etcdserver: request is too large"
+TOO_MANY_OPERATIONS = "etcdserver: too many operations in txn request"
 PERMISSION_DENIED = "etcdserver: permission denied"
 _NO_AUTHENTICATION = "etcdserver: authentication is not enabled"
 _OLD_TOKEN = (
@@ -46,25 +50,29 @@ _PASSING_TEXTS = ("etcdserver: too many requests", "etcdserver: rpc not supporte
 _PASSING_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL")
 _ADVICE = {
     ("etcd", NO_USER): "; log in with --etcd-user",
-    ("etcd", PERMISSION_DENIED): "; log in as a user who may read all keys, or give a --prefix",
+    ("etcd", PERMISSION_DENIED): "; log in as a user with the rights to all keys that are copied",
+    ("etcd", NO_SPACE): "; raise etcd's --quota-backend-bytes, and run `etcdctl alarm disarm`",
+    ("etcd", TOO_LARGE): "; start etcd with --max-request-bytes=2097152",
+    ("etcd", TOO_MANY_OPERATIONS): "; start etcd with its default --max-txn-ops",
     ("kvraft", NO_SPACE): "; `kvraft status` names the limit that was reached",
-    ("kvraft", PERMISSION_DENIED): "; check --fence, and the store's guards and invariants",
+    ("kvraft", PERMISSION_DENIED): "; check the user's rights, --fence, guards and invariants",
 }
 
 _Metadata = Sequence[tuple[str, str]]
 _Response = TypeVar("_Response", bound=Message)
+_Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
 
 
-class ImportFailed(Exception):  # noqa: N818 - named like the client's errors
-    """The import cannot continue. The message is a single line."""
+class CopyFailed(Exception):  # noqa: N818 - named like the client's errors
+    """The import or export cannot continue. The message is a single line."""
 
 
-class Unanswered(ImportFailed):
+class Unanswered(CopyFailed):
     """No endpoint answered in time. A write may have been applied."""
 
 
-class Rejected(ImportFailed):
+class Rejected(CopyFailed):
     """A store has rejected a call."""
 
     def __init__(self, store: str, code: str, text: str) -> None:
@@ -73,10 +81,10 @@ class Rejected(ImportFailed):
 
 
 class Connection:
-    """The connections to one store, for use by one thread."""
+    """The connections to one store. Several threads may make calls."""
 
     def __init__(self, access: Access, timeout_s: float | None) -> None:
-        self._access, self._timeout_s = access, timeout_s
+        self.name, self._access, self._timeout_s = access.name, access, timeout_s
         self._channels = [
             grpc.insecure_channel(endpoint, CHANNEL_OPTIONS)
             if access.credentials is None
@@ -105,6 +113,34 @@ class Connection:
 
     def txn(self, request: kv_pb2.TxnRequest, metadata: _Metadata) -> kv_pb2.TxnResponse:
         return self._unary("KV/Txn", request, kv_pb2.TxnResponse, metadata)
+
+    def compact(self, revision: int) -> None:
+        """Refuse reads and watches below a revision, unless the store does so already."""
+        try:
+            request = kv_pb2.CompactionRequest(revision=revision)
+            self._unary("KV/Compact", request, kv_pb2.CompactionResponse)
+        except Rejected as error:
+            if error.text != COMPACTED:
+                raise
+
+    def auth(self, method: str, **fields: Any) -> Any:
+        """Call a method of the Auth service, such as "UserGet"."""
+        described = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
+        request = getattr(auth_pb2, described.input_type.name)(**fields)
+        return self._unary(f"Auth/{method}", request, getattr(auth_pb2, described.output_type.name))
+
+    def requires_logins(self) -> bool:
+        """Return whether the store has authentication enabled."""
+        try:
+            return bool(self.auth("AuthStatus").enabled)
+        except Rejected as error:
+            if error.code != "UNIMPLEMENTED":  # etcd 3.5 answers only an administrator
+                return True
+        try:  # etcd 3.4 has no AuthStatus
+            self.auth("Authenticate")
+        except Rejected as error:
+            return error.text != _NO_AUTHENTICATION
+        return True
 
     def grant(self, lease_id: int, ttl_s: int) -> None:
         request = lease_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl_s)
@@ -146,7 +182,7 @@ class Connection:
         response = self._retried(send)
         cluster_id = cast("Any", response).header.cluster_id  # every response has a header
         if self.cluster_id not in (None, cluster_id):
-            raise ImportFailed(
+            raise CopyFailed(
                 f"the endpoints of {self._access.name} belong to different clusters: give only "
                 "the endpoints of one cluster"
             )
@@ -161,7 +197,8 @@ class Connection:
         end, attempt_s = time.monotonic() + limit_s, limit_s / ATTEMPTS
         failures: dict[str, str] = {}
         while time.monotonic() < end or len(failures) < len(self._channels):
-            endpoint, channel = access.endpoints[self._current], self._channels[self._current]
+            current = self._current
+            endpoint, channel = access.endpoints[current], self._channels[current]
             try:
                 token = self._logged_in(channel, attempt_s)
                 return send(channel, attempt_s, (*access.metadata, ("hasleader", "true"), *token))
@@ -175,7 +212,7 @@ class Connection:
                 elif code not in _PASSING_CODES and text not in _PASSING_TEXTS:
                     raise Rejected(access.name, code, text) from error
             failures[endpoint] = f"{endpoint}: {failure.message}"
-            self._current = (self._current + 1) % len(self._channels)
+            self._current = (current + 1) % len(self._channels)
             time.sleep(RETRY_S)
         advice = "; check the addresses and the TLS options" if self.cluster_id is None else ""
         details = "; ".join(failures.values())
@@ -203,8 +240,14 @@ class Connection:
         try:
             self._token = self._access.renew_token()
         except KvraftError as error:
-            raise ImportFailed(f"cannot log in to kvraft again: {error}") from error
+            raise CopyFailed(f"cannot log in to kvraft again: {error}") from error
         return self._token != refused
+
+
+def concurrently(call: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+    """Make a call for each item, several at a time, and return the results in order."""
+    with ThreadPoolExecutor(CONCURRENT_CALLS) as threads:
+        return list(threads.map(call, items))
 
 
 def _method(channel: grpc.Channel, name: str, kind: type[Message]) -> Any:

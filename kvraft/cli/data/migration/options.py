@@ -1,4 +1,4 @@
-"""The options of `kvraft import --from-etcd`. This module loads neither gRPC nor etcd's API."""
+"""The options of imports from etcd and exports to it. This module does not load etcd's API."""
 
 from dataclasses import dataclass
 from typing import Annotated, Any
@@ -13,6 +13,19 @@ def _option(name: str, metavar: str, text: str) -> Any:
 FromEtcd = Annotated[
     str | None,
     _option("--from-etcd", "URL,...", "Copy from a running etcd instead of from a file."),
+]
+ToEtcd = Annotated[str, _option("--to-etcd", "URL,...", "The etcd cluster that gets the copy.")]
+AllowOpen = Annotated[
+    bool,
+    typer.Option(
+        "--allow-open", help="Copy from a store that requires logins to a store that does not."
+    ),
+]
+Compact = Annotated[
+    bool,
+    typer.Option(
+        "--compact", help="With --prefix, compact kvraft's history even if the store is in use."
+    ),
 ]
 Prefix = Annotated[
     str | None, _option("--prefix", "P", "From etcd, copy only the keys with this prefix.")
@@ -50,6 +63,8 @@ PasswordFile = Annotated[
 class EtcdOptions:
     """How to reach etcd, as given on the command line."""
 
+    option: str
+    """The option that gave the endpoints, for messages."""
     endpoints: str
     ca: str | None
     cert: str | None
@@ -60,11 +75,13 @@ class EtcdOptions:
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """Which keys to copy, and how to treat the keys that kvraft already has."""
+    """Which keys to copy, and how to treat the keys that the target already has."""
 
-    prefix: bytes
-    overwrite: bool
-    skip_existing: bool
-    keep_extra: bool
-    delete_extra: bool
-    dry_run: bool
+    prefix: bytes = b""
+    overwrite: bool = False
+    skip_existing: bool = False
+    keep_extra: bool = False
+    delete_extra: bool = False
+    dry_run: bool = False
+    allow_open: bool = False
+    compact: bool = False

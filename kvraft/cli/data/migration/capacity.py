@@ -1,11 +1,12 @@
-"""The first pass of an import: counts what would be written, and checks that kvraft can take it."""
+"""Checks that kvraft can take all writes of an import, before the first one is sent."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.cli.data.from_etcd.comparison import OWN_PREFIX, Comparison, Keys, Kind
-from kvraft.cli.data.from_etcd.reading import Entry, Pair
+from kvraft.cli.data.migration.comparison import Comparison, Step
+from kvraft.cli.data.migration.plan import Keys, Plan
+from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.output import count_of_keys
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
@@ -20,50 +21,32 @@ DISK_FACTOR = 2
 _LIMITS = RequestLimits()
 
 
-class Plan:
-    """What an import would do to the present store."""
+class Demand:
+    """What an import needs of kvraft's limits."""
 
     def __init__(self, comparison: Comparison, guarded: Sequence[bytes]) -> None:
         """`guarded` has the prefixes under which the import may not write."""
         self._comparison, self._guarded_prefixes = comparison, tuple(guarded)
-        self.new = self.same = self.puts = self.deletes = 0
-        self.different, self.extra, self.own = Keys(), Keys(), Keys()
         self._long, self._large, self._guarded = Keys(), Keys(), Keys()
         self._keys_of_lease: Counter[int] = Counter()
         self._growth = self._peak_growth = 0
 
-    def make(self, advance: Callable[[], None]) -> None:
-        """Read both stores, and write nothing."""
-        if not self._comparison.source.prefix:
-            self._comparison.leases.add_all()
-        for pair, kind in self._comparison.pairs(advance):
-            self.new += kind is Kind.NEW
-            self.same += kind is Kind.SAME
-            if kind in (Kind.DIFFERENT, Kind.EXTRA):
-                (self.different if kind is Kind.DIFFERENT else self.extra).add(pair.key)
-            if pair.source is not None and pair.source.lease:
-                self._keys_of_lease[pair.source.lease] += 1
-            if self._comparison.needs_write(kind):
-                self._add_write(pair)
-
-    def _add_write(self, pair: Pair) -> None:
-        key, source, target = pair
-        self._growth += _size(source) - _size(target)
+    def add(self, step: Step) -> None:
+        key, source = step.key, step.source
+        if source is not None and source.lease:
+            self._keys_of_lease[source.lease] += 1
+        if not step.writes:
+            return
+        self._growth += _size(source) - _size(step.target)
         self._peak_growth = max(self._peak_growth, self._growth)
         if key.startswith(self._guarded_prefixes):
             self._guarded.add(key)
-        if source is None:
-            self.deletes += 1
-            return
-        self.puts += 1
-        if key.startswith(OWN_PREFIX):
-            self.own.add(key)
         if len(key) > _LIMITS.key_bytes:
             self._long.add(key)
-        if len(source.value) > _LIMITS.value_bytes:
+        if source is not None and len(source.value) > _LIMITS.value_bytes:
             self._large.add(key)
 
-    def obstacles(self, kv: "Client") -> Iterator[str]:
+    def obstacles(self, kv: "Client", plan: Plan) -> Iterator[str]:
         """Yield each reason why kvraft would reject a write of the import."""
         for keys, fact in (
             (self._long, f"a name of more than {_LIMITS.key_bytes} bytes"),
@@ -80,7 +63,8 @@ class Plan:
                 f"({self._guarded}): pass --fence, or remove the guard"
             )
         limits = {each.name: each for each in kv.limits()}
-        yield from self._lease_obstacles(limits["leases"].value - (limits["leases"].used or 0))
+        room = limits["leases"].value - (limits["leases"].used or 0)
+        yield from self._lease_obstacles(room, plan)
         if self._peak_growth:
             used, limit = limits["state_bytes"].used or 0, limits["state_bytes"].value
             if (needed := used + self._peak_growth) >= limit:
@@ -89,9 +73,9 @@ class Plan:
                     f"raise it, for example with `kvraft limits set state_bytes={2 * needed}`"
                 )
             for node in kv.status(timeout=DEFAULT_TIMEOUT_S):
-                yield from self._node_obstacles(node)
+                yield from self._node_obstacles(node, plan)
 
-    def _lease_obstacles(self, room: int) -> Iterator[str]:
+    def _lease_obstacles(self, room: int, plan: Plan) -> Iterator[str]:
         leases, most_keys = self._comparison.leases, ApplyLimits().keys_per_lease
         for lease_id in leases.ttls:
             fact = None
@@ -105,18 +89,18 @@ class Plan:
                     "keys to other leases in etcd, and revoke it"
                 )
                 return
-        missing = leases.missing_in(self._comparison.target)
+        missing = leases.missing_in(self._comparison.target, plan.copied_leases)
         if missing > max(room, 0):
             yield (
                 f"the import needs {missing} more leases, but kvraft has room for {max(room, 0)}: "
                 "raise the limit with `kvraft limits set leases=NUMBER`"
             )
 
-    def _node_obstacles(self, node: NodeStatus) -> Iterator[str]:
+    def _node_obstacles(self, node: NodeStatus, plan: Plan) -> Iterator[str]:
         """Check the memory and the disk of a node, with the estimate that the leader will use."""
         limits, growth = ReplicaLimits(), self._peak_growth
         allowed = node.counters.get("memory_limit_bytes", 0)
-        needed = node.counters.get("memory_needed_bytes", 0) + growth + KEY_BYTES * self.new
+        needed = node.counters.get("memory_needed_bytes", 0) + growth + KEY_BYTES * plan.new
         needed += log_memory_bytes(limits, node.state_bytes + growth)
         needed -= log_memory_bytes(limits, node.state_bytes)
         if allowed and needed > allowed:

@@ -9,7 +9,7 @@ from getpass import getpass
 import grpc
 import typer
 
-from kvraft.cli.data.from_etcd.options import EtcdOptions
+from kvraft.cli.data.migration.options import EtcdOptions
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.options import Settings, endpoints_of
 from kvraft_client.config import SEPARATOR, configure
@@ -62,17 +62,19 @@ def etcd_access(options: EtcdOptions) -> Access:
     """Read the options as etcdctl does: a URL's scheme decides whether TLS is used."""
     if "@" in options.endpoints:
         raise typer.BadParameter(
-            f"--from-etcd takes no credentials: use --etcd-user, and {SAFE_WAYS}"
+            f"{options.option} takes no credentials: use --etcd-user, and {SAFE_WAYS}"
         )
     urls = [each.rpartition("://") for each in SEPARATOR.split(options.endpoints) if each]
     schemes = {scheme for scheme, _, _ in urls if scheme}
     if schemes not in (set(), {"http"}, {"https"}):
-        raise typer.BadParameter("--from-etcd: use either http:// or https:// in all URLs")
+        raise typer.BadParameter(f"{options.option}: use either http:// or https:// in all URLs")
     ca, cert, key = options.ca, options.cert, options.key
     if "http" not in schemes:
         ca, cert, key = _given(ca, "CACERT"), _given(cert, "CERT"), _given(key, "KEY")
     elif (ca, cert, key) != (None, None, None):
-        raise typer.BadParameter("--from-etcd: the TLS options need https:// instead of http://")
+        raise typer.BadParameter(
+            f"{options.option}: the TLS options need https:// instead of http://"
+        )
     try:
         addresses = [address.removesuffix("/") for _, _, address in urls]
         config = configure(addresses, ca=ca, cert=cert, key=key)

@@ -1,0 +1,180 @@
+"""The journal: keys in the target that record what earlier runs have written there.
+
+Every transaction of a copy also rewrites the journal, so the journal is exact wherever a run is
+killed. A key is as a run left it if the key's revision is that of such a transaction.
+"""
+
+import json
+from bisect import bisect_right
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any
+
+from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Connection, CopyFailed, Rejected
+from kvraft.cli.data.migration.reading import Entry, Source, paged, range_of
+from kvraft.etcd import kv_pb2
+from kvraft.formats.printable import printable
+
+JOURNALS = b"kvraft/migration/"
+"""The prefix of all journals. They are never copied."""
+OPERATIONS = 127
+"""Maximum keys per transaction. With the journal, that is the limit of etcd's API."""
+RUNS = 4_000
+"""Maximum runs of consecutive revisions, so that the journal fits into a request beside the largest
+value. The keys of older runs then count as changed by somebody else.
+"""
+_KEYS, _ACCOUNTS = b"/keys", b"/accounts"
+
+Run = tuple[int, int]
+"""The first and the last of some consecutive revisions."""
+
+
+class Journal:
+    """The record of the copies from one source cluster. Each prefix has its own two keys."""
+
+    def __init__(
+        self, source: Source, target: Connection, metadata: Sequence[tuple[str, str]]
+    ) -> None:
+        """`metadata` is sent with every write."""
+        self._source, self._target, self._metadata = source, target, metadata
+        self._of_source = JOURNALS + b"%x/" % (source.connection.cluster_id or 0)
+        self._name = self._of_source + sha256(source.prefix).hexdigest()[:16].encode()
+        self.is_allowed = True
+        """False if the user may not use the journal. Keys are then written without it."""
+        self.verified = 0
+        """The source's revision in the last run that was verified, or 0."""
+        self.accounts: list[Any] = []
+        self.other_accounts: list[Any] = []
+        """The roles and users that were copied with other prefixes."""
+        self._runs: list[Run] = []
+        self._other_runs: list[list[Run]] = []
+        self._revision = 0
+        """The revision of the journal's key, or 0."""
+        try:
+            for entry in paged(target.range, range_of(self._of_source)):
+                self._load(entry)
+        except Rejected as error:
+            self._give_up(error)
+
+    @property
+    def exists(self) -> bool:
+        return bool(self._runs)
+
+    def has_written(self, entry: Entry) -> bool:
+        """Return whether a key of the target is as a run left it."""
+        revision = entry.mod_revision
+        return _has(self._runs, revision) or any(_has(it, revision) for it in self._other_runs)
+
+    def write(self, request: kv_pb2.TxnRequest) -> bool:
+        """Apply and record a transaction, unless its comparisons fail. Return False if they do.
+
+        They also fail if an attempt whose response was lost has been applied.
+        """
+        if self.is_allowed:
+            try:
+                return self._write_recorded(request)
+            except Rejected as error:
+                self._give_up(error)
+        return self._target.txn(request, self._metadata).succeeded
+
+    def write_accounts(self, accounts: list[Any]) -> None:
+        if accounts != self.accounts and self.is_allowed:
+            request = kv_pb2.TxnRequest()
+            put = request.success.add().request_put
+            put.key, put.value = self._name + _ACCOUNTS, _encoded({"accounts": accounts})
+            try:
+                self._target.txn(request, self._metadata)
+            except Rejected as error:
+                self._give_up(error)
+        self.accounts = accounts
+
+    def mark_verified(self) -> None:
+        if self.exists and self.verified != self._source.revision:
+            self.verified = self._source.revision
+            self.write(kv_pb2.TxnRequest())
+
+    def delete(self) -> None:
+        request, keys = kv_pb2.TxnRequest(), range_of(self._of_source)
+        delete = request.success.add().request_delete_range
+        delete.key, delete.range_end = keys.key, keys.range_end
+        self._target.txn(request, self._metadata)
+
+    def _write_recorded(self, given: kv_pb2.TxnRequest) -> bool:
+        key = self._name + _KEYS
+        while True:
+            request = kv_pb2.TxnRequest(compare=given.compare, success=given.success)
+            request.compare.add(key=key, target=kv_pb2.Compare.MOD, mod_revision=self._revision)
+            put = request.success.add().request_put
+            put.key, put.value = key, self._value()
+            request.failure.add().request_range.key = key
+            response = self._target.txn(request, self._metadata)
+            if response.succeeded:
+                self._add(response.header.revision)
+                return True
+            found = response.responses[0].response_range.kvs
+            if (found[0].mod_revision if found else 0) == self._revision:
+                return False
+            # An earlier attempt was applied, or the last transaction of a killed run came late.
+            self._revision, self._runs = 0, []
+            for each in found:
+                self._load(Entry(key, each.value, 0, each.create_revision, each.mod_revision))
+
+    def _value(self) -> bytes:
+        """Encode the journal. The revision of its own key is the last one, and is not included."""
+        numbers, before = [], 0
+        for first, last in self._runs[-RUNS:]:
+            numbers += [first - before, last - first]
+            before = last
+        fields = {"source": self._source.revision, "verified": self.verified, "runs": numbers}
+        return _encoded(fields)
+
+    def _load(self, entry: Entry) -> None:
+        is_own = entry.key.startswith(self._name)
+        try:
+            fields = json.loads(entry.value)
+            if entry.key.endswith(_ACCOUNTS):
+                (self.accounts if is_own else self.other_accounts).extend(fields["accounts"])
+                return
+            runs = _decoded_runs(fields["runs"])
+            source, verified = int(fields["source"]), int(fields["verified"])
+        except (ValueError, KeyError, TypeError) as error:
+            raise CopyFailed(
+                f"the key {printable(entry.key)} in {self._target.name} is not a journal of an "
+                "earlier run: delete it"
+            ) from error
+        if is_own:
+            self._revision = entry.mod_revision
+        if source > self._source.revision:
+            return  # the source was restored or created again, and has kept its cluster ID
+        if is_own:
+            self.verified, self._runs = verified, runs
+            self._add(entry.mod_revision)
+        else:
+            self._other_runs.append([*runs, (entry.mod_revision, entry.mod_revision)])
+
+    def _add(self, revision: int) -> None:
+        follows = self._runs and self._runs[-1][1] == revision - 1
+        self._runs.append((self._runs.pop()[0] if follows else revision, revision))
+        self._revision = revision
+
+    def _give_up(self, error: Rejected) -> None:
+        if error.text != PERMISSION_DENIED:
+            raise error
+        self.is_allowed = False
+
+
+def _encoded(fields: dict[str, Any]) -> bytes:
+    return json.dumps(fields, separators=(",", ":")).encode()
+
+
+def _decoded_runs(numbers: list[int]) -> list[Run]:
+    runs, last = [], 0
+    for gap, length in zip(numbers[::2], numbers[1::2], strict=True):
+        runs.append((last + gap, last + gap + length))
+        last += gap + length
+    return runs
+
+
+def _has(runs: list[Run], revision: int) -> bool:
+    after = bisect_right(runs, revision, key=lambda run: run[0])
+    return after > 0 and revision <= runs[after - 1][1]

@@ -1,0 +1,72 @@
+"""Separates kvraft's revisions from those that etcd's clients remember."""
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvraft.cli.data.migration.comparison import Comparison
+from kvraft.cli.data.migration.connection import COMPACTED, PERMISSION_DENIED, Rejected
+from kvraft.cli.data.migration.journal import JOURNALS
+from kvraft.cli.data.migration.plan import Plan
+from kvraft.cli.data.migration.reading import count_of, range_of
+from kvraft.core.limits import REVISION_LEAP
+from kvraft_client.errors import KvraftError
+from kvraft_client.policy.retry import OLDER_NODE
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+_OLD_CLUSTER = "the cluster has not finished its upgrade to release 0.5 (see `kvraft upgrade`)"
+_OBSTACLES = {
+    "PERMISSION_DENIED": "this user lacks the right `operate`",
+    "UPGRADE_PENDING": _OLD_CLUSTER,
+    OLDER_NODE: _OLD_CLUSTER,
+}
+
+
+class Separation(NamedTuple):
+    obstacle: str | None
+    """Why the revision was not raised, or None if it was."""
+    is_compacted: bool
+    """Whether a watch that resumes from one of etcd's revisions gets an error."""
+
+
+def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
+    """Raise kvraft's revision, and compact its history if that cannot disturb other programs.
+
+    The leap covers the revisions that etcd issues until the last pass, so that a later pass need
+    not write the unchanged keys again.
+    """
+    source, choices = comparison.source, comparison.choices
+    revision = source.revision + REVISION_LEAP
+    compacts = not source.prefix or choices.compact or not _is_in_use(comparison, plan)
+    try:
+        kv.raise_revision(revision)
+    except KvraftError as error:
+        if error.reason not in _OBSTACLES:
+            raise
+        return Separation(_OBSTACLES[error.reason], is_compacted=False)
+    if compacts:
+        comparison.target.compact(revision)
+    return Separation(None, compacts or _is_compacted(comparison))
+
+
+def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
+    """Return whether kvraft has any key other than the unchanged copies with this prefix."""
+    try:
+        keys, journals = (count_of(comparison.target, each)[1] for each in (b"", JOURNALS))
+    except Rejected as error:
+        if error.text != PERMISSION_DENIED:
+            raise
+        return True
+    return keys - journals > plan.copied_keys
+
+
+def _is_compacted(comparison: Comparison) -> bool:
+    request = range_of(comparison.source.prefix)
+    request.revision, request.count_only = comparison.source.revision + 1, True
+    try:
+        comparison.target.range(request)
+    except Rejected as error:
+        if error.text != COMPACTED:
+            raise
+        return True
+    return False

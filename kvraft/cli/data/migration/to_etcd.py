@@ -1,0 +1,140 @@
+"""Runs `kvraft export --to-etcd`: checks, copies and verifies."""
+
+from dataclasses import dataclass
+
+import typer
+
+from kvraft.cli.data.migration import report
+from kvraft.cli.data.migration.access import etcd_access, kvraft_access
+from kvraft.cli.data.migration.accounts import Accounts, copy_accounts
+from kvraft.cli.data.migration.comparison import Comparison
+from kvraft.cli.data.migration.connection import CopyFailed
+from kvraft.cli.data.migration.copying import Copier
+from kvraft.cli.data.migration.inventory import Inventory
+from kvraft.cli.data.migration.leases import LeaseKeeper
+from kvraft.cli.data.migration.options import Choices, EtcdOptions
+from kvraft.cli.data.migration.plan import Plan
+from kvraft.cli.data.migration.reading import Changes, count_of
+from kvraft.cli.data.migration.stores import begin, connected, guarded_prefixes
+from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
+from kvraft.cli.ui.options import Settings
+from kvraft.cli.ui.output import print_json
+from kvraft.core.limits import REVISION_LEAP
+
+NOTHING_WRITTEN = "nothing was exported"
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The result of an export that has been verified."""
+
+    accounts: Accounts
+    revision: int
+    """etcd's revision after the export."""
+    changes: Changes
+
+    @property
+    def bump(self) -> int:
+        """The amount by which etcd's revision must rise. kvraft may still issue revisions."""
+        return self.changes.revision + REVISION_LEAP
+
+
+def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
+    """Run the export and print its result. Raises typer.Exit if it is refused or fails."""
+    stores = connected(kvraft_access(settings), etcd_access(options), settings.timeout)
+    with stores as (source, target, keeper), settings.client() as kv:
+        try:
+            comparison = begin(source, target, options, choices)
+            inventory = Inventory(kv, guarded_prefixes(kv, options))
+            is_exposed = source.requires_logins() and not target.requires_logins()
+            if is_exposed and not choices.allow_open:
+                raise failure(
+                    f"{NOTHING_WRITTEN}, because kvraft requires logins and etcd does not, so "
+                    "anyone could read the keys: run `etcdctl auth enable`, or pass --allow-open",
+                    2,
+                )
+            if not (comparison.was_empty or comparison.journal.exists):
+                # Accept only a finished export, whose process may have been killed before its exit.
+                # Only keys with leases may be missing.
+                comparison.reorders_any = True
+                comparison.journal.verified = comparison.source.revision
+            plan = Plan(comparison, "checking")
+        except CopyFailed as error:
+            raise failure(f"error: {NOTHING_WRITTEN}: {error}") from error
+        if plan.is_refused:
+            raise failure(
+                f"{NOTHING_WRITTEN}, because etcd is neither empty nor holds an interrupted export "
+                f"(it differs in {next(filter(None, plan.refused.values()))}): start an etcd with "
+                "empty data directories",
+                2,
+            )
+        result = None if choices.dry_run else _copy(comparison, plan, inventory, keeper)
+    with printing_result(NOTHING_WRITTEN if result is None else "the keys were exported"):
+        _print_report(comparison, plan, inventory, result, as_json=settings.as_json)
+    if is_exposed:
+        tell(
+            "WARNING: etcd requires no logins, so ANYONE who can reach it can read and change the "
+            "exported keys. Run `etcdctl auth enable`"
+        )
+
+
+def _copy(comparison: Comparison, plan: Plan, inventory: Inventory, keeper: LeaseKeeper) -> Result:
+    copier, target = Copier(comparison, plan), comparison.target
+    with copier.resumable("export"):
+        keeper.hold(comparison.leases.ttls)
+        accounts = Accounts(problems=inventory.problems)
+        if inventory.accounts:
+            accounts = copy_accounts(inventory.accounts, target, comparison.journal)
+        copier.copy()
+        changes = comparison.source.changes()
+        keeper.renew_all()
+        comparison.journal.delete()
+        revision, _ = count_of(target, b"")
+    return Result(accounts, revision, changes)
+
+
+def _print_report(
+    comparison: Comparison,
+    plan: Plan,
+    inventory: Inventory,
+    result: Result | None,
+    *,
+    as_json: bool,
+) -> None:
+    """Print the summary. `result` is None after a dry run."""
+    revision, is_verified = comparison.source.revision, result is not None
+    if as_json:
+        accounts = result.accounts if result else Accounts()
+        fields = report.as_json(comparison, plan, accounts, is_verified=is_verified) | {
+            "kvraft_revision": revision,
+            "etcd_revision": result and result.revision,
+            "kvraft_changes": result and result.changes._asdict(),
+            "bump_revision": result and result.bump,
+            "users_with_password": inventory.with_password,
+            "not_copied": inventory.losses,
+        }
+        print_json(fields)
+    else:
+        typer.echo(report.summary(comparison, plan, is_verified=is_verified))
+        if result is not None:
+            typer.echo(
+                f"raise etcd's revision with: --bump-revision {result.bump} --mark-compacted"
+            )
+    for what, names in inventory.losses.items():
+        note(f"etcd cannot hold {what.replace('_', ' ')}: {report.listed(names)}")
+    if result is None:
+        return
+    report.note_leases(comparison)
+    report.note_accounts(result.accounts, inventory.with_password, "etcdctl user passwd")
+    tell(
+        f"TO DO: kvraft was at revision {revision}, and etcd is at {result.revision}. Before any "
+        "program moves, save a snapshot of etcd, and start every member from the result of "
+        f"`etcdutl snapshot restore --bump-revision {result.bump} --mark-compacted`. Otherwise "
+        "restart every program that remembers revisions"
+    )
+    if not result.changes.is_empty:
+        tell(
+            f"WARNING: kvraft has changed since revision {revision} ({result.changes}), and etcd "
+            "LACKS THESE CHANGES. Stop the programs that write to kvraft, and export again into an "
+            "empty etcd"
+        )

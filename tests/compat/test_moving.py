@@ -1,0 +1,275 @@
+"""The guide "Moving from etcd": its commands move Kubernetes and Patroni to kvraft and back."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import textwrap
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+import trustme
+from compat import manual, tools
+from compat.clusters import LIMIT_S, Access, in_background, issue_certificates, tls_options
+from compat.kubernetes_control_plane import ControlPlane
+from compat.test_patroni import LOGIN, Member, replicate_a_row
+from required_programs import require
+from waiting import until
+
+GUIDE = (manual.ROOT / "docs/moving-from-etcd.md").read_text()
+SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))
+OBJECTS = int(os.environ.get("KVRAFT_TEST_OBJECTS", "20000"))
+DOWN_S, RECOVERY_S = 20, 30
+"""The longest outage of Kubernetes' API, and the time in which its controllers must work again."""
+MAPS = "/api/v1/namespaces/default/configmaps"
+
+
+def blocks_of(heading):
+    found = re.findall(r"^ *```sh\n(.*?)^ *```", SECTIONS[heading], re.MULTILINE | re.DOTALL)
+    return [textwrap.dedent(each) for each in found]
+
+
+class Operator:
+    """Runs the guide's commands in the folder of the certificates."""
+
+    def __init__(self, folder, start_cluster):
+        require("bash", "jq")
+        self.folder, self._start_cluster = folder, start_cluster
+        self.etcd, self.kvraft = (start_cluster(it, tls=folder) for it in ("etcd", "kvraft"))
+        programs = [tools.etcd_program(each).parent for each in ("etcdctl", "etcdutl")]
+        self.path = [Path(sys.executable).parent, *programs]
+
+    def follow(self, heading, number=0, **variables):
+        """Run one of a section's blocks, and return its output."""
+
+        def address(found):
+            return (self.kvraft, self.etcd)[int(found[1])].endpoints[int(found[2]) - 1]
+
+        setup = re.sub(r"10\.0\.(\d)\.(\d):\d+", address, blocks_of("Preparation")[0])
+        path = os.pathsep.join([*map(str, self.path), os.environ["PATH"]])
+        patience = {f"ETCDCTL_{each}_TIMEOUT": f"{LIMIT_S}s" for each in ("DIAL", "COMMAND")}
+        started = time.monotonic()
+        done = subprocess.run(
+            ["bash", "-ec", setup + blocks_of(heading)[number]],
+            cwd=self.folder,
+            env=tools.environment(PATH=path, **patience, **variables),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout
+        print(f"{heading}: {time.monotonic() - started:.1f} s")
+        return done.stdout
+
+    def prepare(self, commands):
+        """Close both stores. `commands` create the program's user in etcd."""
+        Access(commands, self.folder).close(self.etcd, tools.etcd_program("etcdctl"))
+        self.follow("Closing kvraft")
+
+    def replace_etcd(self):
+        for node in range(len(self.etcd.endpoints)):
+            self.etcd.kill(node)
+        self.etcd = self._start_cluster("etcd", tls=self.folder)
+        self.follow("An empty etcd")
+
+    def raise_revision(self):
+        etcd, nodes = self.etcd, range(len(self.etcd.endpoints))
+        self.follow("Raising etcd's revision")
+
+        def restore(node):
+            etcd.kill(node)
+            data = etcd.folder / etcd.option(node, "data-dir")
+            data.rename(data.with_suffix(".old"))
+            self.follow(
+                "Raising etcd's revision",
+                1,
+                NAME=etcd.option(node, "name"),
+                INITIAL_CLUSTER=etcd.option(node, "initial-cluster"),
+                PEER_URL=etcd.option(node, "initial-advertise-peer-urls"),
+                NEW_DATA_DIR=data,
+            )
+
+        with ThreadPoolExecutor() as hosts:
+            list(hosts.map(restore, nodes))
+        for node in nodes:
+            etcd.restart(node)
+
+
+@pytest.mark.long
+def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_factory):
+    folder = issue_certificates(tmp_path_factory.mktemp("operator"), "root", "kube-apiserver")
+    operator = Operator(folder, start_cluster)
+    operator.prepare(
+        [
+            "user add kube-apiserver --no-password",
+            "role add registry",
+            "role grant-permission registry --prefix readwrite /registry/",
+            "role grant-permission registry readwrite compact_rev_key",
+            "user grant-role kube-apiserver registry",
+        ]
+    )
+    files = tls_options(folder, "kube-apiserver", "--etcd-cafile --etcd-certfile --etcd-keyfile")
+
+    def servers(store):
+        return "--etcd-servers=" + ",".join(f"https://{each}" for each in store.endpoints)
+
+    def create(numbers):
+        def create_one(number):
+            data = {"text": os.urandom(750).hex()}
+            plane.call("POST", MAPS, {"metadata": {"name": f"map-{number}"}, "data": data})
+
+        with ThreadPoolExecutor(8) as writers:
+            list(writers.map(create_one, numbers))
+
+    def objects():
+        return {it["metadata"]["uid"]: it["data"] for it in plane.call("GET", MAPS)["items"]}
+
+    def deploy(name):
+        pod = {"containers": [{"name": "web", "image": "absent.invalid/web"}]}
+        template = {"metadata": {"labels": {"app": name}}, "spec": pod}
+        spec = {"replicas": 3, "selector": {"matchLabels": {"app": name}}, "template": template}
+        deployment = {"metadata": {"name": name}, "spec": spec}
+        plane.call("POST", "/apis/apps/v1/namespaces/default/deployments", deployment)
+        pods = f"/api/v1/namespaces/default/pods?labelSelector=app%3D{name}"
+        until(lambda: len(plane.names(pods)) == 3, LIMIT_S)
+
+    def move(name, *steps):
+        """Restart the API server on a store. Return the seconds of the outage and the recovery."""
+        expected, stopped = objects(), time.monotonic()
+        plane.stop("kube-apiserver")
+        for step in steps:
+            step()
+        plane.start_server(servers(getattr(operator, name)))
+        started = time.monotonic()
+        deploy(f"on-{name}")
+        times = started - stopped, time.monotonic() - started
+        print(f"to {name}: the API was down for {times[0]:.1f} s; pods after {times[1]:.1f} s")
+        assert objects() == expected
+        return times
+
+    with closing(ControlPlane(tools.kubernetes(), tmp_path, files)) as plane:
+        plane.start_server(servers(operator.etcd))
+        plane.start_controllers()
+        create(range(OBJECTS))
+        deploy("before")
+        assert "ANYONE" not in operator.follow("The first copy")
+        operator.follow("Kubernetes")
+        create(range(-100, 0))
+        plane.call("DELETE", f"{MAPS}/map-0")
+        there = move("kvraft", lambda: operator.follow("The final copy"))
+
+        create(range(-200, -100))
+        plane.call("DELETE", f"{MAPS}/map-1")
+        operator.replace_etcd()
+        back = move("etcd", lambda: operator.follow("Exporting"), operator.raise_revision)
+
+    assert max(there[0], back[0]) <= DOWN_S
+    assert max(there[1], back[1]) <= RECOVERY_S
+
+
+def issue_for_patroni(folder):
+    """Write the certificates of `issue_certificates`, and one without a common name."""
+    authority = trustme.CA()
+    issue_certificates(folder, "root", authority=authority)
+    issued = authority.issue_cert("patroni.test")
+    issued.cert_chain_pems[0].write_to_path(folder / "patroni.pem")
+    issued.private_key_pem.write_to_path(folder / "patroni.key")
+
+
+@pytest.mark.long
+def test_patroni_moves_there_and_back(start_cluster):
+    with ExitStack() as stack:
+        # PostgreSQL's user may be unable to enter pytest's directory.
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvraft-patroni-")))
+        issue_for_patroni(folder)
+        (folder / "password").write_text(os.urandom(8).hex())
+        (folder / "patroni.password").write_text(LOGIN["password"] + "\n")
+        operator, programs = Operator(folder, start_cluster), tools.python()
+        operator.path.append(programs)
+        operator.prepare(
+            [
+                "user add {username}:{password}".format_map(LOGIN),
+                "role add shop",
+                "role grant-permission shop --prefix readwrite /service/shop/",
+                "user grant-role patroni shop",
+            ]
+        )
+        members = [Member(name, folder, programs, operator.etcd) for name in ("one", "two")]
+        primary, replica = members
+        control = {"PATRONICTL_CONFIG_FILE": folder / "one.yml"}
+
+        def start_on(store, *started):
+            files = {"cacert": "ca.pem", "cert": "patroni.pem", "key": "patroni.key"}
+            for member in started:
+                settings = json.loads((path := folder / f"{member.name}.yml").read_text())
+                settings["etcd3"] = {"hosts": store.endpoints, "protocol": "https", **LOGIN}
+                settings["etcd3"] |= {name: str(folder / file) for name, file in files.items()}
+                path.write_text(json.dumps(settings))
+                member.start()
+
+        def are_listed():
+            listed = json.loads(primary.control("list", "--format", "json"))
+            roles = {each["Member"]: (each["Role"], each["State"]) for each in listed}
+            return roles == {"one": ("Leader", "running"), "two": ("Replica", "streaming")}
+
+        def move(store, *steps):
+            operator.follow("Patroni", 1, **control)
+            for member in members:
+                member.process.terminate()
+                member.process.wait(LIMIT_S)
+            for step in steps:
+                step()
+            start_on(store, *members)
+            until(lambda: all(each.answers() for each in members) and are_listed(), LIMIT_S)
+            operator.follow("Patroni", 2, **control)
+
+        for member in members:
+            start_on(operator.etcd, member)
+            stack.callback(lambda member=member: print(*member.log().splitlines()[-9:], sep="\n"))
+            stack.callback(member.crash)
+            until(lambda member=member: member.query("select 1") and primary.is_primary(), LIMIT_S)
+        replicate_a_row(primary, replica, 1)
+        start_time = "select pg_postmaster_start_time()"
+        started_at = [each.query(start_time) for each in members]
+        inserts, is_over = [], threading.Event()
+
+        def insert():
+            while not is_over.wait(0.2):
+                inserts.append(primary.query("insert into t values (2)"))
+
+        with in_background(insert, is_over):
+            assert "patroni" in operator.follow("The first copy")
+            operator.follow("Patroni")
+            move(operator.kvraft, lambda: operator.follow("The final copy"))
+            operator.replace_etcd()
+            export, set_password = ("Exporting", 0), ("Patroni", 3)
+            move(operator.etcd, lambda: [operator.follow(*it) for it in (export, set_password)])
+
+        print(f"inserts: {len(inserts)}, of which {inserts.count(None)} failed")
+        assert set(inserts) == {""}
+        replicate_a_row(primary, replica, len(inserts) + 2)
+        assert [each.query(start_time) for each in members] == started_at
+        assert primary.query("select timeline_id from pg_control_checkpoint()") == "1"
+        assert "maintenance mode" not in primary.control("list").lower()
+
+
+def test_the_tables_name_flags_and_metrics_that_exist(etcd):
+    def column(heading, number):
+        rows = [line.split("|") for line in SECTIONS[heading].splitlines() if line[:3] == "| `"]
+        assert rows
+        return {name for row in rows for name in re.findall(r"`(--[\w-]+|\w+_\w+)`", row[number])}
+
+    def words_of(page):
+        return set(re.findall(r"[\w-]+", (manual.ROOT / "docs/reference" / page).read_text()))
+
+    usage = subprocess.run([etcd, "--help"], capture_output=True, text=True, check=False)
+    assert column("Equivalent flags", 1) <= set((usage.stdout + usage.stderr).split())
+    assert column("Equivalent flags", 2) <= words_of("settings.md")
+    assert column("Equivalent metrics", 2) <= words_of("metrics.md")
