@@ -343,6 +343,14 @@ class Code(Enum):
         "raise the limit (`kvraft limits`), or reduce the use",
     )
     """A limit was set lower than the store's use of it. The store deletes nothing to meet it."""
+    HISTORY_SHORT = (
+        "watches or reads at a revision have failed, because the history reaches back only {age_s} "
+        "s with history_bytes={limit_bytes}",
+        "raise the limit with `kvraft limits set history_bytes=BYTES`",
+    )
+    """In the last five minutes, a client of this node needed a revision that the history had
+    dropped for lack of space.
+    """
     LIMIT_NEAR = "the limit {resource} is nearly or fully used: {used} of {limit} {detail}"
     """A node or the cluster uses more than 85 % of a limit at which it rejects requests."""
     STRANGERS_LIMITED = (

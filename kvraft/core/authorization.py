@@ -67,6 +67,7 @@ from kvraft.core.commands import (
     SessionClose,
     SessionOpen,
     SessionRequestId,
+    SetDefaults,
     SetInvariant,
     SetLimits,
     Txn,
@@ -101,7 +102,7 @@ from kvraft.core.state import State
 from kvraft.core.versions import LIFE_CYCLES_SINCE
 
 PROPOSED_BY_NODES: Final = frozenset(
-    {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, Upgrade}
+    {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, SetDefaults, Upgrade}
 )
 """The only commands that need no caller while the mode is ON. Nodes must therefore check a
 client's right before they submit one for it. Other commands of nodes use `Access.as_node`.
@@ -421,7 +422,7 @@ RULES: Final[dict[type, Rule]] = {
         (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits),
         lambda check, _: check.range(Verb.ADMIN),
     ),
-    **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster), _never),
+    **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster, SetDefaults), _never),
 }
 """The rule for each command and transaction operation of a user."""
 

@@ -502,6 +502,13 @@ class RaiseRevision:
     revision: int
 
 
+@value
+class SetDefaults:
+    """Replicate the defaults that the leader has derived from the members' settings and memory."""
+
+    history_bytes: int
+
+
 Mutation = (
     Put
     | Delete
@@ -549,6 +556,7 @@ BareCommand = (
     | HashMarker
     | Upgrade
     | SetLimits
+    | SetDefaults
     | NameCluster
     | RaiseRevision
     | Configure
@@ -723,9 +731,10 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     **ACCESS_LAYOUTS,
     **LIFE_CYCLE_LAYOUTS,
     55: layout(RaiseRevision, revision=INT64),
+    56: layout(SetDefaults, history_bytes=INT64),
 }
 _EXTENDED_CONFIGURE, _AS = 30, 37
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6}
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6}
 _SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 

@@ -4,8 +4,8 @@ These reads take the present keys and undo the later events. A reply to a comman
 completed on any node that has applied the command, as long as the history holds the events from the
 command on. That fails in only these cases:
 
-- The events of the command and of later commands exceed `history_bytes`. The command's own events
-  take at most half of that.
+- The events of the command and of later commands exceed three quarters of `history_bytes`. The
+  command's own events take at most half of that limit.
 - The command is older than both `history_revisions` and `history_ms`.
 - An `EtcdRange` names a past revision that left the history after the command checked it.
 

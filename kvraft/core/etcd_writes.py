@@ -24,7 +24,9 @@ from kvraft.core.results import EtcdResult, Refused
 from kvraft.core.writes import Overlay, Plan
 
 
-def plan_etcd(plan: Plan, command: EtcdWrite, history: History) -> EtcdResult | Refused:
+def plan_etcd(
+    plan: Plan, command: EtcdWrite, history: History, version: int
+) -> EtcdResult | Refused:
     """Add a command's changes to `plan`, and return the command's result or an error."""
     outcomes: list[int] = []
     pending: list[EtcdOperation] = [command]
@@ -50,7 +52,7 @@ def plan_etcd(plan: Plan, command: EtcdWrite, history: History) -> EtcdResult | 
         outcomes.append(outcome)
     if not plan.steps:
         return EtcdResult(plan.revision - 1, 0, tuple(outcomes))
-    refused = _refuse_unreadable(plan) if reads_history else None
+    refused = _refuse_unreadable(plan, version) if reads_history else None
     return refused or EtcdResult(plan.revision, len(plan.steps), tuple(outcomes))
 
 
@@ -86,9 +88,9 @@ def _delete(plan: Plan, command: EtcdDelete) -> int | Refused:
     return 0 if old is None else plan.delete(command.key, old) or 1
 
 
-def _refuse_unreadable(plan: Plan) -> Refused | None:
+def _refuse_unreadable(plan: Plan, version: int) -> Refused | None:
     """Return an error if the history could drop the plan's events before the reply is built."""
-    size = sum([event_bytes(key, record, before) for key, record, before, _ in plan.steps])
+    size = sum([event_bytes(key, new, old, version) for key, new, old, _ in plan.steps])
     limit = plan.limits.history_bytes
     if size <= limit // 2:
         return None

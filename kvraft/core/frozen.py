@@ -104,6 +104,8 @@ MEMBERS_WITH_REPLACEMENTS = 3
 """Format version of the MEMBERS section when it also includes replacements and removed members."""
 LIMITS_WITH_STATE = 4
 """Format version of the snapshot's LIMITS section if it includes the storage quota."""
+LIMITS_WITH_DEFAULTS = 5
+"""Format version of the LIMITS section with the storage quota, which may be 0, and the defaults."""
 HISTORY_WITH_FLOOR = 2
 """Format version of the HISTORY section if it includes the compaction floor of etcd's API."""
 HISTORY_WITH_ORIGINS = 3
@@ -175,6 +177,9 @@ def _members(members: Mapping[str, Member], configuration: Configure | None) -> 
 
 def _limits(limits: ApplyLimits) -> bytes:
     head = LIMITS.encode(limits)
+    if limits.default_history_bytes != ApplyLimits().default_history_bytes:
+        head += I64.pack(limits.state_bytes) + I64.pack(limits.default_history_bytes)
+        return section(Section.LIMITS, head, LIMITS_WITH_DEFAULTS)
     if not limits.state_bytes:
         return section(Section.LIMITS, head)
     return section(Section.LIMITS, head + I64.pack(limits.state_bytes), LIMITS_WITH_STATE)

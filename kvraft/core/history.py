@@ -2,14 +2,20 @@
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from itertools import chain, groupby, islice
+from itertools import accumulate, chain, groupby, islice
 from operator import attrgetter, is_not, itemgetter
 from typing import NamedTuple
 
 from kvraft.core.keyspace import Record
-from kvraft.core.limits import HISTORY_CHUNK_BYTES, HISTORY_EXTEND_EVENTS, ApplyLimits
+from kvraft.core.limits import (
+    HISTORY_CHUNK_BYTES,
+    HISTORY_CHUNK_EVENTS,
+    HISTORY_EXTEND_EVENTS,
+    ApplyLimits,
+)
+from kvraft.core.versions import LONG_HISTORY_SINCE
 
 # -- Columnar storage of events, in chunks that are freed whole
 # Events are stored in parallel arrays, which take 8 bytes per field instead of 100 bytes per tuple.
@@ -18,6 +24,10 @@ from kvraft.core.limits import HISTORY_CHUNK_BYTES, HISTORY_EXTEND_EVENTS, Apply
 
 EVENT_BYTES = 200
 """Estimated memory overhead per event, excluding its key and values."""
+TRIM_SHARE = 4
+"""The history is trimmed by a quarter of a limit at a time. In between, its oldest revision stays
+the same, so a watch can restart at the revision that its error has named.
+"""
 
 
 class Cause(IntEnum):
@@ -45,10 +55,13 @@ RevisionFields = tuple[int, int, str, int]
 """The fields of a `Revision`, without its events."""
 
 
-def event_bytes(key: bytes, record: Record | None, before: Record | None) -> int:
-    """Return an event's estimated memory use. The estimate is identical on every node."""
-    values = (0 if record is None else len(record[0])) + (0 if before is None else len(before[0]))
-    return EVENT_BYTES + len(key) + values
+def event_bytes(key: bytes, record: Record | None, before: Record | None, version: int) -> int:
+    """Return an event's estimated memory use. The estimate is identical on every node.
+
+    The new value is shared with the key's next event or with the store, so it does not count.
+    """
+    size = EVENT_BYTES + len(key) + _value_bytes(before)
+    return size if version >= LONG_HISTORY_SINCE else size + _value_bytes(record)
 
 
 class Chunk:
@@ -62,12 +75,14 @@ class Chunk:
         "_user",
         "befores",
         "causes",
+        "counts",
         "first",
         "keys",
         "records",
         "revisions",
         "size_bytes",
         "times",
+        "totals",
     )
 
     def __init__(self, first: int) -> None:
@@ -75,6 +90,8 @@ class Chunk:
         self.size_bytes = 0
         self.revisions = array("q")
         self.times = array("q")
+        self.counts, self.totals = array("q"), array("q")
+        """The revisions and the bytes that the history has received, up to each event."""
         # Consecutive events mostly share their user and wall-clock time, so store only changes.
         self._user, self._unix_ms = "", 0
         self._origins = [("", 0)]
@@ -88,8 +105,8 @@ class Chunk:
     def __len__(self) -> int:
         return len(self.keys)
 
-    def append(self, revision: RevisionFields, event: EventFields) -> int:
-        """Append one event, and return its estimated memory use."""
+    def append(self, revision: RevisionFields, event: EventFields, count: int, total: int) -> int:
+        """Append one event after `total` bytes, and return its estimated memory use."""
         number, time_ms, user, unix_ms = revision
         key, record, before, cause = event
         self.revisions.append(number)
@@ -101,15 +118,15 @@ class Chunk:
         self.befores.append(before)
         self.records.append(record)
         size = EVENT_BYTES + len(key)
-        if record is not None:
-            size += len(record[0])
         if before is not None:
             size += len(before[0])
         self.size_bytes += size
+        self.counts.append(count)
+        self.totals.append(total + size)
         return size
 
-    def extend(self, revision: "Revision", events: Sequence[Event]) -> int:
-        """Append events of one revision and return their estimated memory use."""
+    def extend(self, revision: "Revision", events: Sequence[Event], count: int, total: int) -> int:
+        """Append events of one revision after `total` bytes, and return their memory use."""
         keys, records, befores, causes = zip(*events, strict=True)
         assert all(map(is_not, records, befores)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision.revision,)) * len(keys))
@@ -119,7 +136,10 @@ class Chunk:
         self.keys += keys
         self.befores += befores
         self.records += records
-        size = _bytes_of(keys, records, befores)
+        sizes = [EVENT_BYTES + len(key) + (len(old[0]) if old else 0) for key, _, old, _ in events]
+        self.counts.extend(array("q", (count,)) * len(keys))
+        self.totals.extend(islice(accumulate(sizes, initial=total), 1, None))
+        size = self.totals[-1] - total
         self.size_bytes += size
         return size
 
@@ -144,12 +164,6 @@ class Chunk:
         part = slice(offsets.start, offsets.stop)
         columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
         return zip(*[column[part] for column in columns], strict=True)
-
-    def size_of(self, start: int, end: int) -> int:
-        """Return the estimated memory use of the events with start <= offset < end."""
-        if end - start == 1:
-            return event_bytes(self.keys[start], self.records[start], self.befores[start])
-        return _bytes_of(self.keys[start:end], self.records[start:end], self.befores[start:end])
 
     def replacements(
         self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
@@ -189,14 +203,6 @@ class Chunk:
         return by_key[first : bisect_left(by_key, end, first, key=key_at)]
 
 
-def _bytes_of(
-    keys: Sequence[bytes], records: Sequence[Record | None], befores: Sequence[Record | None]
-) -> int:
-    values = sum([len(record[0]) for record in records if record is not None])
-    values += sum([len(record[0]) for record in befores if record is not None])
-    return EVENT_BYTES * len(keys) + sum(map(len, keys)) + values
-
-
 class HistoryView:
     """A read-only snapshot of the history, unaffected by later writes and compaction."""
 
@@ -223,6 +229,7 @@ class HistoryView:
 
 
 _FIRST = attrgetter("first")
+_COUNTS, _TIMES, _TOTALS = attrgetter("counts"), attrgetter("times"), attrgetter("totals")
 
 
 class Revision(NamedTuple):
@@ -257,14 +264,19 @@ class History:
     __slots__ = (
         "_appended",
         "_chunks",
+        "_count",
+        "_dropped_bytes",
+        "_dropped_count",
         "_end",
         "_first",
+        "_new_value_bytes",
+        "_total",
         "attributed",
         "compacted_revision",
-        "count",
         "discarded",
         "floor",
-        "size_bytes",
+        "is_short",
+        "missed_ms",
     )
 
     def __init__(self, compacted_revision: int = 1) -> None:
@@ -274,9 +286,13 @@ class History:
         """The revision of the last `Compact` command. Only etcd's API obeys it."""
         self.attributed = 0
         """The newest revision whose events have a user or a wall-clock time, or 0."""
-        self.count = 0
-        """Number of revisions with events."""
-        self.size_bytes = 0
+        self.is_short = False
+        """Whether the last trim was for lack of space. Only warnings use it; no snapshot has it."""
+        self.missed_ms: int | None = None
+        """The cluster time at which a client of this node last needed what a short history lost."""
+        self._count = self._total = 0  # all revisions and bytes that were ever appended
+        self._dropped_count = self._dropped_bytes = 0
+        self._new_value_bytes = 0  # kept up only for the cluster versions that count these values
         self._chunks: list[Chunk] = []
         self._first = 0
         self._end = 0
@@ -286,6 +302,16 @@ class History:
     def __len__(self) -> int:
         return self._end - self._first
 
+    @property
+    def count(self) -> int:
+        """Number of revisions with events."""
+        return self._count - self._dropped_count
+
+    def size_bytes(self, version: int) -> int:
+        """Return the sum of `event_bytes` over all events."""
+        size = self._total - self._dropped_bytes
+        return size if version >= LONG_HISTORY_SINCE else size + self._new_value_bytes
+
     # -- writing
 
     def append(self, revision: Revision) -> None:
@@ -294,22 +320,24 @@ class History:
         count = len(events)
         if not count:
             return
-        self.count += 1
+        self._count += 1
         if unix_ms or user:
             self.attributed = number
         if count == 1:
             # Checked here, not in `Chunk.append`, which also gets incomplete events from snapshots.
-            assert events[0].record is not events[0].before, "no event: absent before and after"
-            chunks = self._chunks
-            has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
-            chunk = chunks[-1] if has_room else self._open_chunk()
-            self.size_bytes += chunk.append((number, time_ms, user, unix_ms), events[0])
+            _, record, before, _ = event = events[0]
+            assert record is not before, "no event: absent before and after"
+            fields = (number, time_ms, user, unix_ms)
+            self._total += self._open_chunk().append(fields, event, self._count, self._total)
+            if record is not None:
+                self._new_value_bytes += len(record[0])
             self._end += 1
         else:
             for start in range(0, count, HISTORY_EXTEND_EVENTS):
                 piece = events[start : start + HISTORY_EXTEND_EVENTS]
-                self.size_bytes += self._open_chunk().extend(revision, piece)
+                self._total += self._open_chunk().extend(revision, piece, self._count, self._total)
                 self._end += len(piece)
+            self._new_value_bytes += sum([len(new[0]) for _, new, _, _ in events if new])
         self._appended += count
 
     def load(self, revision: RevisionFields, event: EventFields) -> tuple[Chunk, int]:
@@ -318,67 +346,88 @@ class History:
         if unix_ms or user:
             self.attributed = number
         if not self._chunks or self._chunks[-1].revisions[-1] != number:
-            self.count += 1
+            self._count += 1
         chunk = self._open_chunk()
         offset = self._end - chunk.first
-        self.size_bytes += chunk.append(revision, event)
+        self._total += chunk.append(revision, event, self._count, self._total)
+        self._new_value_bytes += _value_bytes(event[1])
         self._end += 1
         return chunk, offset
 
     def replace_record(self, chunk: Chunk, offset: int, record: Record | None) -> None:
         """Correct the new record of a loaded event, which only the key's next event reveals."""
-        size = _value_bytes(record) - _value_bytes(chunk.records[offset])
+        self._new_value_bytes += _value_bytes(record) - _value_bytes(chunk.records[offset])
         chunk.records[offset] = record
-        chunk.size_bytes += size
-        self.size_bytes += size
 
     def _open_chunk(self) -> Chunk:
-        if not self._chunks or self._chunks[-1].size_bytes >= HISTORY_CHUNK_BYTES:
-            self._chunks.append(Chunk(self._end))
-        return self._chunks[-1]
+        if chunks := self._chunks:
+            last = chunks[-1]
+            if last.size_bytes < HISTORY_CHUNK_BYTES and len(last.keys) < HISTORY_CHUNK_EVENTS:
+                return last
+        chunks.append(Chunk(self._end))
+        return chunks[-1]
 
     # -- compaction
 
-    def trim(self, now_ms: int, limits: ApplyLimits) -> None:
-        """Compact some of the oldest revisions if the history exceeds its retention limits.
+    def trim(self, now_ms: int, limits: ApplyLimits, version: int) -> None:
+        """Compact the oldest revisions if the history exceeds its limits, once per log entry.
 
-        Called once per log entry. Each call does limited work, but may remove more events than the
-        entry added, so compaction keeps up with writes.
+        A history above `history_bytes` shrinks to three quarters of it. A history that exceeds both
+        `history_revisions` and `history_ms` by a quarter shrinks until it meets one of them.
         """
+        if version < LONG_HISTORY_SINCE:
+            self._trim_gradually(now_ms, limits, version)
+            return
+        most, revisions, ms = limits.history_bytes, limits.history_revisions, limits.history_ms
+        if self._total - self._dropped_bytes > most:
+            self.is_short = True
+            kept = most - most // TRIM_SHARE
+            self._forget_through(self._position_reaching(_TOTALS, self._total - kept))
+        if self._is_old(now_ms, revisions + revisions // TRIM_SHARE, ms + ms // TRIM_SHARE):
+            self.is_short = False
+            spare = self._position_reaching(_COUNTS, self._count - revisions)
+            self._forget_through(min(spare, self._position_reaching(_TIMES, now_ms - ms) - 1))
+
+    def _trim_gradually(self, now_ms: int, limits: ApplyLimits, version: int) -> None:
+        """Trim as older cluster versions do: to the limits, with a bounded amount of work."""
         appended, removals = self._appended, limits.history_removals
         budget = removals + appended + min(appended, removals)
         self._appended = 0
-        while budget > 0 and self._first < self._end and self._is_beyond(now_ms, limits):
-            budget -= self._forget_oldest()
+        while budget > 0 and self._first < self._end:
+            is_full = self.size_bytes(version) > limits.history_bytes
+            if not (is_full or self._is_old(now_ms, limits.history_revisions, limits.history_ms)):
+                return
+            self.is_short, first = is_full, self._first
+            oldest, _ = self.since(HistoryPoint(self.compacted_revision), 1)
+            self._new_value_bytes -= sum([_value_bytes(new) for _, _, new in oldest])
+            self._forget_through(first)
+            budget -= self._first - first
 
-    def _is_beyond(self, now_ms: int, limits: ApplyLimits) -> bool:
-        if self.size_bytes > limits.history_bytes:
-            return True
-        if self.count <= limits.history_revisions:
+    def _is_old(self, now_ms: int, revisions: int, ms: int) -> bool:
+        if self._count - self._dropped_count <= revisions:
             return False
         chunk = self._chunks[0]
-        return now_ms - chunk.times[self._first - chunk.first] > limits.history_ms
+        return now_ms - chunk.times[self._first - chunk.first] > ms
 
-    def _forget_oldest(self) -> int:
-        begun_at = self._first
-        chunk = self._chunks[0]
-        revision = chunk.revisions[begun_at - chunk.first]
-        while self._first < self._end:
-            chunk = self._chunks[0]
-            revisions, start = chunk.revisions, self._first - chunk.first
-            end = start + 1
-            if end < len(revisions) and revisions[end] == revision:
-                end = bisect_right(revisions, revision, start)
-            elif revisions[start] != revision:
-                break
-            self.size_bytes -= chunk.size_of(start, end)
-            self._first += end - start
-            if end < len(chunk):
-                break
-            del self._chunks[0]
-        self.count -= 1
-        self.compacted_revision = revision
-        return self._first - begun_at
+    def _position_reaching(self, column: Callable[[Chunk], Sequence[int]], value: int) -> int:
+        """Return the position of the first event with at least `value` in an ascending column."""
+        index = bisect_left(self._chunks, value, key=lambda chunk: column(chunk)[-1])
+        if index == len(self._chunks):
+            return self._end
+        return self._chunks[index].first + bisect_left(column(self._chunks[index]), value)
+
+    def _forget_through(self, position: int) -> None:
+        """Drop the revision of an event and all older ones. `discard` frees their memory."""
+        chunk = self._chunks[self._index_of(position)]
+        self.compacted_revision = chunk.revisions[position - chunk.first]
+        self._first = self._position_behind(self.compacted_revision)
+        index = self._index_of(self._first - 1)
+        chunk = self._chunks[index]
+        last = self._first - 1 - chunk.first
+        self._dropped_count, self._dropped_bytes = chunk.counts[last], chunk.totals[last]
+        if unused := index + (last + 1 == len(chunk)):
+            self.discarded += self._chunks[:unused]
+            del self._chunks[:unused]
 
     # -- reading
 
@@ -451,13 +500,16 @@ class History:
 
     def release(self, view: HistoryView) -> None:
         """Release a snapshot of the history. Its memory is freed later, in small steps."""
-        self.discarded += view.chunks
+        self.discarded += [each for each in view.chunks if each.first + len(each) <= self._first]
         view.chunks = []
 
     def discard(self, budget: int) -> None:
-        """Free about `budget` old events that were kept in memory while a snapshot was written."""
+        """Free about `budget` trimmed events, where large values count as several events."""
         while self.discarded and budget > 0:
-            budget -= len(self.discarded.pop())
+            chunk = self.discarded.pop()
+            budget -= max(
+                len(chunk), chunk.size_bytes * HISTORY_CHUNK_EVENTS // HISTORY_CHUNK_BYTES
+            )
 
 
 def _first_revision(chunk: Chunk) -> int:

@@ -58,7 +58,7 @@ class Keys:
         if (planner := PLANNERS.get(mutation.__class__)) is not None:  # type: ignore[arg-type]
             result = planner(plan, mutation)
         else:
-            result = plan_etcd(plan, mutation, self.history)  # type: ignore[arg-type]
+            result = plan_etcd(plan, mutation, self.history, self._context.version)  # type: ignore[arg-type]
         if isinstance(result, Refused):
             # An outcome query of the node passes the stored error on to the caller.
             blind = self._context.blind

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from kvraft.core.versions import LONG_HISTORY_SINCE
+
 REVISION_LEAP = 1 << 32
 """A restore adds this offset to revisions and token counters, so that the restored cluster never
 reuses a number that the original cluster issued before or after the backup.
@@ -135,17 +137,29 @@ class ApplyLimits:
     """
     history_bytes: int = 64 << 20
     """Memory for the history of old values and events. Under heavy writes, this limit determines
-    how far back the history reaches.
+    how far back the history reaches. A full history drops its oldest quarter. The limit follows
+    `default_history_bytes` for as long as the two are equal.
     """
     history_removals: int = 1_000
-    """Number of old events that may be removed from the history per log entry. An entry that adds
-    events may remove more, so that compaction keeps up with writes.
+    """Number of old events that may be removed from the history per log entry, below cluster
+    version 6. An entry that adds events may remove more, so that compaction keeps up with writes.
     """
 
     state_bytes: int = field(default=0, kw_only=True)
     """Storage quota for all keys and values, enforced by the leader. The value 0 means that the
     quota is the median of the voters' `state_mib` settings, by default 512 MiB.
     """
+    default_history_bytes: int = field(default=64 << 20, kw_only=True)
+    """The default of `history_bytes`, which the leader derives: an eighth of the storage quota, but
+    at least 64 MiB. It is at most a sixteenth of the smallest voter's memory, and shrinks when the
+    keys need that memory, but never below 32 MiB.
+    """
+
+    def with_defaults(self, history_bytes: int) -> "ApplyLimits":
+        """Return a copy with a new default, which the limit follows unless it was changed."""
+        follows = self.history_bytes == self.default_history_bytes
+        limit = history_bytes if follows else self.history_bytes
+        return replace(self, history_bytes=limit, default_history_bytes=history_bytes)
 
     def changed(self, values: Mapping[str, int], version: int) -> "ApplyLimits | str":
         """Return a copy with `values` changed, or an error message.
@@ -155,7 +169,7 @@ class ApplyLimits:
         for name, value in values.items():
             if name not in CHANGEABLE or LIMITS_SINCE.get(name, version) > version:
                 return f"there is no limit {name[:64]!a} that can be changed (see `kvraft limits`)"
-            least, most = CHANGEABLE[name]
+            least, most = range_of(name, version)
             if not least <= value <= most:
                 return f"{name}: {least} to {most}, got {value}"
         return replace(self, **values)
@@ -179,7 +193,7 @@ CHANGEABLE = {
     "outcome_bytes": (128 << 20, 512 << 20),
     "history_revisions": (1_000, 1_000_000),
     "history_ms": (60_000, 7 * _DAY_MS),
-    "history_bytes": (16 << 20, 256 << 20),
+    "history_bytes": (16 << 20, 1 << 40),
     "state_bytes": (1 << 20, 1 << 40),
 }
 """The allowed range of each limit that can be changed in a running cluster. The other limits are
@@ -188,6 +202,12 @@ enforces these ranges, so changing this table requires a new cluster version.
 """
 LIMITS_SINCE = {"state_bytes": 4}
 """For limits added in later releases, the cluster version that is needed to change them."""
+
+
+def range_of(name: str, version: int) -> tuple[int, int]:
+    """Return the allowed range of a changeable limit at a cluster version."""
+    least, most = CHANGEABLE[name]
+    return least, 256 << 20 if name == "history_bytes" and version < LONG_HISTORY_SINCE else most
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,9 +319,10 @@ ENCODED_VALUE_BYTES = 1 << 26
 ENCODED_DEPTH = 64
 """Maximum nesting depth of an encoded condition: 8 times the default `condition_depth`."""
 
-HISTORY_CHUNK_BYTES = 1 << 19
-"""The history of changes is stored in blocks of this size (about 2,600 events). Smaller blocks are
-freed faster (0.4 ms at this size), but a read at a past revision must then search more blocks.
+HISTORY_CHUNK_BYTES = 4 << 20
+HISTORY_CHUNK_EVENTS = 8_192
+"""The history of changes is stored in blocks, which are full at either size. Smaller blocks are
+freed and indexed faster (1 and 4 ms at this size), but a watch must then search more blocks.
 """
 
 HISTORY_EXTEND_EVENTS = 512
@@ -322,7 +343,7 @@ class Amounts(NamedTuple):
     endings: int
     events: int
     history_bytes: int
-    """Estimated memory of the change history, counting each event's old and new value."""
+    """Estimated memory of the change history, as the limit `history_bytes` counts it."""
 
 
 # -- Bounds of access control. Every replica enforces them, so a change needs a new cluster version.

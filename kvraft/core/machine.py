@@ -57,6 +57,7 @@ from kvraft.core.commands import (
     Resolve,
     SessionClose,
     SessionOpen,
+    SetDefaults,
     SetInvariant,
     SetLimits,
     Upgrade,
@@ -219,7 +220,7 @@ class StateMachine:
             locks.park_grants()
         if context.version != self._next_version:
             self._enter_version(self._next_version)
-        self._history.trim(context.cluster_time_ms, context.limits)
+        self._history.trim(context.cluster_time_ms, context.limits, context.version)
         self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
         return results
 
@@ -285,6 +286,9 @@ class StateMachine:
             case RaiseRevision():
                 context.revision = max(context.revision, command.revision)
                 return RevisionResult(context.revision)
+            case SetDefaults():
+                self.limits = self.limits.with_defaults(command.history_bytes)
+                return LimitsResult(self.limits)
             case NameCluster():
                 return self._name_cluster(command)
         if isinstance(command, LoginCommand):
@@ -548,7 +552,7 @@ class StateMachine:
             places=len(self._lock_requests),
             endings=len(self._locks.ended),
             events=len(self._history),
-            history_bytes=self._history.size_bytes,
+            history_bytes=self._history.size_bytes(self.version),
         )
 
     def totals(self) -> dict[str, int]:
@@ -571,7 +575,7 @@ class StateMachine:
             "ttl_max_ms": self._leases.largest_ttl_ms(),
             "waiters_per_lock": max((len(lock.queue) for lock in locks), default=0),
             "holders_per_lock": max((len(lock.holders) for lock in locks), default=0),
-            "history_bytes": self._history.size_bytes,
+            "history_bytes": self._history.size_bytes(self.version),
             "state_bytes": self.state_bytes,
         }
 
@@ -627,6 +631,17 @@ class StateMachine:
         """
         return page.read(self._history, self._keyspace, self.revision)
 
+    def note_missed(self, revision: int) -> None:
+        """Note for this node's warnings that a client has failed to read at a revision."""
+        history = self._history
+        if history.is_short and history.floor <= revision < history.compacted_revision:
+            history.missed_ms = self.cluster_time_ms
+
+    @property
+    def history_missed_ms(self) -> int | None:
+        """The cluster time at which a client last failed because the history was too short."""
+        return self._history.missed_ms
+
     def history_after(self, revision: int, limit: int) -> list[Revision]:
         """Return the changes after `revision`, grouped by revision."""
         return self._history.after(revision, limit)
@@ -669,13 +684,15 @@ class StateMachine:
         This works at every cluster version. Read the ranges as after a command.
         """
         plan = self._keys.plan()
-        result = plan_etcd(plan, txn, self._history)
+        result = plan_etcd(plan, txn, self._history, self.version)
         assert not plan.steps, "the transaction is read-only"
         return result
 
     def refuse_revision(self, revision: int) -> Refused | None:
         """Return FUTURE or COMPACTED if etcd's API cannot read at a positive revision, or None."""
-        return refuse_revision(revision, self._history, self.revision)
+        if (refused := refuse_revision(revision, self._history, self.revision)) is not None:
+            self.note_missed(revision)
+        return refused
 
     def read_range(self, read: RangeRead, limit: int = RANGE_READ_KEYS) -> list[Row] | None:
         """Return up to `limit` further rows of a range, with a bounded amount of work.

@@ -42,6 +42,7 @@ from kvraft.core.frozen import (
     KEY_OUTCOME,
     KEY_OUTCOMES_WITH_USERS,
     LEASE,
+    LIMITS_WITH_DEFAULTS,
     LIMITS_WITH_STATE,
     MAGIC,
     MEMBERS_WITH_CONFIGURATION,
@@ -383,7 +384,7 @@ __all__ = ["FrozenState", "Section", "StateLoader", "restored", "revision_of", "
 _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
     Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION, MEMBERS_WITH_REPLACEMENTS),
-    Section.LIMITS: (LIMITS_WITH_STATE,),
+    Section.LIMITS: (LIMITS_WITH_STATE, LIMITS_WITH_DEFAULTS),
     Section.KEY_OUTCOMES: (KEY_OUTCOMES_WITH_USERS,),
     Section.HISTORY: (HISTORY_WITH_FLOOR, HISTORY_WITH_ORIGINS),
 }
@@ -792,7 +793,11 @@ def _limits(head: Reader) -> ApplyLimits:
     values = [getattr(limits, name) for name in OF_ALL_VERSIONS]
     if head.offset < head.end:
         limits = replace(limits, state_bytes=head.number(I64))
-        values.append(limits.state_bytes)
+        if limits.state_bytes or head.offset == head.end:
+            values.append(limits.state_bytes)
+    if head.offset < head.end:
+        limits = replace(limits, default_history_bytes=head.number(I64))
+        values.append(limits.default_history_bytes)
     head.finish()
     if min(values) <= 0:
         raise CodecError(f"corrupt snapshot: every limit must be positive, got {limits}")

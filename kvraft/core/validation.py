@@ -46,6 +46,7 @@ from kvraft.core.commands import (
     Resolve,
     SessionClose,
     SessionOpen,
+    SetDefaults,
     SetInvariant,
     SetLimits,
     Txn,
@@ -71,6 +72,7 @@ from kvraft.core.field_checks import (
 from kvraft.core.json_value import Unreadable, parse, pointer_fault
 from kvraft.core.layouts import INT64_MAX, INT64_MIN
 from kvraft.core.limits import (
+    CHANGEABLE,
     JSON_DEPTH,
     MEMBERS_MAX,
     OF_ALL_VERSIONS,
@@ -737,6 +739,10 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             return _limits(command)
         case RaiseRevision():
             return not_within("revision", command.revision, RAISED_REVISION_MAX)
+        case SetDefaults():
+            return not_within(
+                "history_bytes", command.history_bytes, CHANGEABLE["history_bytes"][1]
+            )
         case NameCluster():
             return _name(command.name)
         case _:

@@ -23,6 +23,10 @@ LIFE_CYCLES_SINCE = 6
 quotas. From this version on, the state also records who wrote a key with a TTL, who attached a key
 to another user's lease, and the names of removed users that have leases.
 """
+LONG_HISTORY_SINCE = 6
+"""The first cluster version whose history counts each value once, is trimmed in large steps, and
+can have any size.
+"""
 
 
 HELD = 1 << 15

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from kvraft.core.machine import StateMachine
 from kvraft.replica.batcher import Batcher
 from kvraft.replica.cluster_name import ClusterNameProposer
+from kvraft.replica.defaults import DefaultsProposer
 from kvraft.replica.leadership import ClusterClock, MemberProposer, Ticker
 from kvraft.replica.reconfiguration import Reconfiguration
 from kvraft.replica.upgrades import Upgrades
@@ -23,6 +24,7 @@ class LeaderState:
     members: MemberProposer
     upgrades: Upgrades
     naming: ClusterNameProposer
+    defaults: DefaultsProposer
     reconfiguration: Reconfiguration
 
     def propose(self, batcher: Batcher, machine: StateMachine, now: float) -> None:
@@ -33,6 +35,7 @@ class LeaderState:
         elif now >= self.upgrades.poll_at:
             self.upgrades.step(machine, now)
             self.naming.step(machine)
+            self.defaults.step(machine)
         elif now >= self.reconfiguration.poll_at:
             self.reconfiguration.step(machine, now)
         batcher.flush(now, stamp_ms)

@@ -109,14 +109,9 @@ class ReplicaLimits:
     resumes the clock from the last entry, so a longer interval delays expiry after a failover.
     """
     snapshot_log_bytes: int = 16 << 20
-    """Log growth that triggers a snapshot. If half the state size is larger, that is used instead.
-    Snapshots bound memory use and restart time, and this rule keeps write amplification below 3.
-    """
-    snapshot_slice_ms: float = 1.0
-    """Time spent encoding a snapshot or a state hash before the node yields to the event loop."""
-    slice_pause: float = 2.0
-    """Snapshots and state hashes are computed in short time slices. After each slice, the work
-    pauses for this multiple of the slice's duration, so that client requests are not slowed down.
+    """Log growth that triggers a snapshot. Half the state size or a quarter of the history is used
+    instead if it is larger. Snapshots bound memory use and restart time, and this rule bounds write
+    amplification.
     """
     snapshot_askers: int = 64
     """Maximum number of backup requests that may wait for a snapshot to be written."""
@@ -227,9 +222,14 @@ KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 
 
-def log_memory_bytes(limits: ReplicaLimits, state_bytes: int) -> int:
+def snapshot_due_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: int) -> int:
+    """Return the growth of the log after which a node writes a snapshot."""
+    return max(limits.snapshot_log_bytes, state_bytes // 2, history_bytes // 4)
+
+
+def log_memory_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: int = 0) -> int:
     """Estimate the log that follows the newest snapshot, which a node loads at startup."""
-    log = max(limits.snapshot_log_bytes, state_bytes // 2)
+    log = snapshot_due_bytes(limits, state_bytes, history_bytes)
     return log + log // 2  # the log keeps growing by about half while a snapshot is written
 
 

@@ -29,6 +29,7 @@ from kvraft.core.commands import (
     Outcome,
     Reason,
     Request,
+    SetDefaults,
     Upgrade,
     decode_entry,
     members_in,
@@ -59,6 +60,7 @@ from kvraft.replica.cluster_name import ClusterNameProposer
 from kvraft.replica.commit_delay import CommitDelay
 from kvraft.replica.confirmations import Confirmations
 from kvraft.replica.contention import Contention
+from kvraft.replica.defaults import DefaultsProposer
 from kvraft.replica.expiries import Expiries
 from kvraft.replica.forwarding import (
     Enforcing,
@@ -219,7 +221,7 @@ class Environment(Alarm, Protocol):
         ...
 
 
-OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
+OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | SetDefaults | Configure
 """Commands that the leader proposes without a client request."""
 HEARD_ALL_S = 3.0
 """Time after its start by which a node has the periodic reports of all reachable members."""
@@ -348,6 +350,7 @@ class Replica:
             members,
             upgrades,
             ClusterNameProposer(consensus, submit),
+            DefaultsProposer(self.admission, submit),
             Reconfiguration(
                 consensus,
                 membership=members,
@@ -663,7 +666,7 @@ class Replica:
         room = max(contents + allowed - memory.needed_bytes(self.machine, allowed), 0)
         waiting = max(len(retries.writes.waiting), len(retries.others.waiting))
         return {
-            "watches": (len(self.watches), limits.watches),
+            "watches": (self.watches.weight, limits.watches),
             "lock_streams": (len(self.locks), limits.lock_streams),
             "readers": (self._readers.count, limits.readers),
             "forwarded": (self._forwarder.unanswered, limits.forwarded),

@@ -11,7 +11,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
 from kvraft.replica.forwarding import HashReport, encode
 from kvraft.replica.interface import StateHash
-from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
 
 # -- Taking snapshots
@@ -90,9 +90,9 @@ class Snapshotter:
         if self._frozen is None:
             if self._sink is not None:  # the previous snapshot is not durable yet
                 return False
-            logged = self._log_bytes
-            small = logged < self._limits.snapshot_log_bytes or logged < machine.state_bytes // 2
-            if small and not self._asked:
+            amounts = machine.amounts()
+            due = snapshot_due_bytes(self._limits, amounts.state_bytes, amounts.history_bytes)
+            if self._log_bytes < due and not self._asked:
                 self.is_idle = True
                 return False
             self._begin(machine)

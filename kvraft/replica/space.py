@@ -12,6 +12,7 @@ from kvraft.core.commands import (
 from kvraft.core.history import EVENT_BYTES
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
+from kvraft.core.versions import LONG_HISTORY_SINCE
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import RequestFailure, denied_by
@@ -131,10 +132,8 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 
 PROCESS_BYTES = 64 << 20
 """Memory used by a node with an empty store and a few clients (measured without any: 58 MiB)."""
-EVENT_MEMORY_BYTES = 255
-"""Memory used by one event in the store's history, in addition to the key's old value. Note that
-the history's size limit counts differently: it includes both the old and the new value.
-"""
+EVENT_MEMORY_BYTES = 270
+"""Memory used by one event in the store's history, in addition to the key's old value."""
 USUAL_BYTES = 256
 """Assumed average size of a key and its value while the store is empty."""
 LEASE_BYTES, PLACE_BYTES, ENDING_BYTES = 300, 1_500, 250
@@ -167,7 +166,7 @@ class MemoryMonitor:
             needed = self.needed_bytes(machine, allowed)
             self._shortage = None
             if needed > allowed:
-                is_long = machine.limits.history_bytes > ApplyLimits().history_bytes
+                is_long = machine.limits.history_bytes > machine.limits.default_history_bytes
                 way = "lower history_bytes (`kvraft limits`)" if is_long else "delete something"
                 self._shortage = Code.MEMORY_LIMIT.of(
                     needed_mib=(needed >> 20) + 1, member=name, limit_mib=allowed >> 20, detail=way
@@ -210,14 +209,14 @@ class MemoryMonitor:
 
         If `history` is given, it replaces the configured size limit of the revision history.
         """
-        amounts = machine.amounts()
+        amounts, history = machine.amounts(), history or machine.limits.history_bytes
         return (
             PROCESS_BYTES
             + allowed // SPARE_SHARE
-            + log_memory_bytes(self._limits, amounts.state_bytes)
+            + log_memory_bytes(self._limits, amounts.state_bytes, history)
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + contents_bytes(amounts)
-            + history_bytes(amounts, history or machine.limits.history_bytes)
+            + history_bytes(amounts, history, machine.version)
         )
 
 
@@ -233,7 +232,7 @@ def contents_bytes(amounts: Amounts) -> int:
     )
 
 
-def history_bytes(amounts: Amounts, limit: int) -> int:
+def history_bytes(amounts: Amounts, limit: int, version: int) -> int:
     """Estimate the memory that the revision history will use once it reaches its size limit.
 
     This memory must be reserved, or overwriting keys in a full store could exhaust the memory.
@@ -242,7 +241,10 @@ def history_bytes(amounts: Amounts, limit: int) -> int:
     """
     keys, events = amounts.keys, amounts.events
     usual = amounts.state_bytes // keys if keys else USUAL_BYTES
-    full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + 2 * usual)
+    copies = 1 if version >= LONG_HISTORY_SINCE else 2  # how often the limit counts a value
+    full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + copies * usual)
     values = amounts.history_bytes - EVENT_BYTES * events
-    replaced = EVENT_MEMORY_BYTES * events + values // 2
+    replaced = EVENT_MEMORY_BYTES * events + values // copies
+    if amounts.history_bytes > limit:  # a lower limit will trim it
+        replaced = replaced * limit // amounts.history_bytes
     return max(full, replaced * 3 // 4)  # 3/4, because some events have no old value

@@ -34,6 +34,7 @@ from kvraft.core.commands import (
     Resolve,
     SessionClose,
     SessionOpen,
+    SetDefaults,
     SetInvariant,
     SetLimits,
     Txn,
@@ -268,6 +269,7 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     HashMarker: Traits(),
     Upgrade: Traits(),
     SetLimits: Traits(),
+    SetDefaults: Traits(),
     NameCluster: Traits(),
     RaiseRevision: Traits(),
 }

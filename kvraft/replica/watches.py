@@ -18,7 +18,7 @@ from kvraft.replica.limits import WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
 from kvraft.replica.range_index import RangeIndex
 from kvraft.replica.watch_pages import Page, Pages
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduler import Job, Priority, Scheduler
 
 # -- Topics: watches of the same keys share one buffer of events
 #
@@ -548,27 +548,29 @@ class _Sweep:
     def __init__(
         self, scheduler: Scheduler, priority: Priority, action: Callable[[Watcher], None]
     ) -> None:
-        self._scheduler, self._priority, self._action = scheduler, priority, action
+        self._scheduler, self._action = scheduler, action
+        self._job = Job(scheduler, priority, self._work)
         self._queue: deque[Watcher] = deque()
-        self.is_running = False
+
+    @property
+    def is_running(self) -> bool:
+        return bool(self._queue)
 
     def extend(self, watchers: Iterable[Watcher]) -> None:
         self._queue += watchers
-        if self._queue and not self.is_running:
-            self.is_running = True
-            self._scheduler.soon(self._priority, self._run)
+        if self._queue:
+            self._job.wake()
 
     def replace(self, watchers: Iterable[Watcher]) -> None:
         self._queue.clear()
         self.extend(watchers)
 
-    def _run(self) -> None:
+    def _work(self) -> bool:
         while self._queue:
             self._action(self._queue.popleft())
             if self._scheduler.should_yield():
                 break
-        self.is_running = False
-        self.extend(())  # queues the next step if watches are left
+        return self.is_running
 
 
 class WatchHub:

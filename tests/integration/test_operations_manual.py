@@ -62,6 +62,7 @@ RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL
 (NAMED,) = shown("Cluster name", "toml")
 (DOCKER,) = shown("Running in a container")
 (LIMITS,) = shown("Limits")
+(LONG_HISTORY,) = shown("History size")
 (SAVE_COPY,) = shown("Copying a cluster")
 (JOINING,) = shown("Adding members", "toml")
 GROW, LIST = shown("Adding members")[0].splitlines()
@@ -475,6 +476,7 @@ def test_a_cluster_of_the_first_release_is_upgraded(site, tmp_path):
         site.type(UPGRADE, number)
     until(lambda: f"version in use: {NEWEST_VERSION}\n" in site.run("kvraft upgrade")[1], LIMIT_S)
     assert "leases  50000" in site.done(LIMITS)
+    assert "history_bytes  536870912" in site.done(LONG_HISTORY)
     assert "v" in site.done("kvraft get k")
 
 

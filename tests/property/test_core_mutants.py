@@ -115,14 +115,13 @@ def updates_detach_the_lease(patch):
 
 
 def history_begins_one_revision_late(patch):
-    forget = History._forget_oldest
+    forget = History._forget_through
 
-    def wrong(self):
-        gone = forget(self)
+    def wrong(self, position):
+        forget(self, position)
         self.compacted_revision += 1
-        return gone
 
-    patch(History, "_forget_oldest", wrong)
+    patch(History, "_forget_through", wrong)
 
 
 def actions_that_write_nothing_take_a_revision(patch):

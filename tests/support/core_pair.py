@@ -141,7 +141,7 @@ class Pair:
 def sizes_of(machine):
     """Return the sizes that limits apply to, counted from a snapshot."""
     outcomes = machine._deduplication.outcomes
-    return machine.state_bytes, machine._history.size_bytes, outcomes.size_bytes
+    return machine.state_bytes, machine.amounts().history_bytes, outcomes.size_bytes
 
 
 def name_of(answer):

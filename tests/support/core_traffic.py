@@ -141,6 +141,8 @@ class Traffic(LockTraffic):
     def of_versions(self):
         """Note what members run, use the newest version that all know, and what came with it."""
         choice, roll = self.random.choice, self.random.random()
+        if roll < 0.1 and self.model and self.model.version >= c.version_of(c.SetDefaults(1)):
+            return c.SetDefaults(choice([3_000, 6_000, 64 << 20]))
         if roll < 0.3 and self.model and self.model.version >= c.version_of(c.NameCluster("")):
             return c.NameCluster(choice(["shop", "bank"]))
         if roll < 0.5:

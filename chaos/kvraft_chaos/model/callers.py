@@ -18,7 +18,7 @@ from kvraft_chaos.model.replies import entries_of
 from kvraft_chaos.model.state import Place
 from kvraft_chaos.model.values import Refusal
 
-ONLY_OF_NODES = (c.Attach, c.Bootstrap, c.MemberDisk, c.NameCluster)
+ONLY_OF_NODES = (c.Attach, c.Bootstrap, c.MemberDisk, c.NameCluster, c.SetDefaults)
 OF_NODES = (*ONLY_OF_NODES, c.Configure, c.HashMarker, c.Upgrade)
 """The commands that need no caller."""
 

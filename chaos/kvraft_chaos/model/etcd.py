@@ -97,7 +97,7 @@ class Etcd(Writes):
             isinstance(each, EtcdRange) or (not isinstance(each, EtcdTxn) and each.prev_kv)
             for each, *_ in steps
         )
-        if needs_history and 2 * bytes_of(self.events) > self.limits.history_bytes:
+        if needs_history and 2 * bytes_of(self.events, self.version) > self.limits.history_bytes:
             raise Refusal(Reason.TOO_LARGE)
         self.etcd_steps[-1] = steps
         outcomes = tuple(step.outcome for step in steps)

@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from kvraft.core.results import (
     KeyValue,
+    LimitsResult,
     PutResult,
     Refused,
     Result,
@@ -127,6 +128,6 @@ def changed(node: Any, change: Callable[[KeyValue], KeyValue]) -> Any:
     if isinstance(node, tuple):
         return tuple([changed(each, change) for each in node])
     names = getattr(node, "__match_args__", None)  # the fields of a dataclass
-    if names is None:
+    if names is None or isinstance(node, LimitsResult):
         return node
     return type(node)(*[changed(getattr(node, name), change) for name in names])

@@ -13,7 +13,7 @@ from kvraft.core.keyspace import Record
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import LockChange
 from kvraft.core.results import Ending, KeyValue
-from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE
+from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, LONG_HISTORY_SINCE
 from kvraft_chaos.model.access import Directory, Principal
 from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.quotas import Quotas
@@ -234,26 +234,43 @@ class State:
         self.changes.append(change)
         self.history.append(change)
         self.past.append(dict(self.entries))
-        self.history_bytes += bytes_of(events)
+        self.history_bytes += bytes_of(events, self.version)
 
     def forget_history(self) -> None:
-        """Compact old revisions until the history is within its limits.
+        """Compact old revisions if the history exceeds its limits, with a margin of a quarter."""
+        if self.version < LONG_HISTORY_SINCE:
+            self._forget_gradually()
+            return
+        size, count = self.limits.history_bytes, self.limits.history_revisions
+        ms = self.limits.history_ms
+        if self.history_bytes > size:
+            while self.history_bytes > size - size // 4:
+                self._forget_oldest()
+        if self._is_beyond(count + count // 4, ms + ms // 4):
+            while self._is_beyond(count, ms):
+                self._forget_oldest()
 
-        The amount of compaction per log entry is bounded.
-        """
+    def _forget_gradually(self) -> None:
+        """Compact only as far as the limits require, and a bounded amount per log entry."""
         limits = self.limits
         added = sum(len(change.events) for change in self.changes)
         budget = limits.history_removals + added + min(added, limits.history_removals)
-        while self.forgotten < len(self.history) and budget > 0:
-            oldest = self.history[self.forgotten]
-            is_old = self.now_ms - oldest.time_ms > limits.history_ms
-            is_beyond = len(self.history) - self.forgotten > limits.history_revisions
-            if not (is_old and is_beyond) and self.history_bytes <= limits.history_bytes:
-                return
-            self.forgotten += 1
-            self.compacted = oldest.revision
-            self.history_bytes -= bytes_of(oldest.events)
-            budget -= len(oldest.events)
+        while budget > 0 and (
+            self._is_beyond(limits.history_revisions, limits.history_ms)
+            or self.history_bytes > limits.history_bytes
+        ):
+            budget -= len(self._forget_oldest().events)
+
+    def _is_beyond(self, count: int, ms: int) -> bool:
+        is_long = len(self.history) - self.forgotten > count
+        return is_long and self.now_ms - self.history[self.forgotten].time_ms > ms
+
+    def _forget_oldest(self) -> Revision:
+        oldest = self.history[self.forgotten]
+        self.forgotten += 1
+        self.compacted = oldest.revision
+        self.history_bytes -= bytes_of(oldest.events, self.version)
+        return oldest
 
     def after(self, revision: int) -> Sequence[Revision]:
         """Return all changes after a revision."""
@@ -268,9 +285,12 @@ class State:
         return bisect_right(self.history, revision, key=lambda change: change.revision)
 
 
-def bytes_of(events: Iterable[Event | tuple[bytes, Record | None, Record | None]]) -> int:
-    """Return the size that key changes have in the history."""
+def bytes_of(
+    events: Iterable[Event | tuple[bytes, Record | None, Record | None]], version: int
+) -> int:
+    """Return the size that key changes have in the history. Old versions count new values too."""
+    counted = slice(2 if version >= LONG_HISTORY_SINCE else 1, 3)
     return sum(
-        EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[1:3] if each)
+        EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[counted] if each)
         for event in events
     )

@@ -33,7 +33,7 @@ from kvraft_chaos.model.accounts import Accounts
 from kvraft_chaos.model.callers import concealed
 from kvraft_chaos.model.identities import Identities, Outcome, refused
 from kvraft_chaos.model.replies import trimmed
-from kvraft_chaos.model.state import Audited
+from kvraft_chaos.model.state import Audited, bytes_of
 from kvraft_chaos.model.values import Documents, Refusal
 
 
@@ -61,7 +61,9 @@ class Model(Accounts):
         if self.version < LIFE_CYCLES_SINCE <= self.next_version:
             self.time_tokens()
             self.separate_ids()
-        self.version = self.next_version
+        if self.version != self.next_version:
+            self.version, kept = self.next_version, self.history[self.forgotten :]
+            self.history_bytes = sum(bytes_of(each.events, self.version) for each in kept)
         self.forget_history()
         return results
 
@@ -190,6 +192,7 @@ class Model(Accounts):
             c.HashMarker: self.marker,
             c.Upgrade: self.upgrade,
             c.SetLimits: self.set_limits,
+            c.SetDefaults: self.set_defaults,
             c.NameCluster: self.name_cluster,
             c.RaiseRevision: self.raise_revision,
             etcd.EtcdPut: self.etcd_write,
@@ -265,6 +268,13 @@ class Model(Accounts):
             self.grantable |= {name for place in self.places for name in place.names}
         self.limits = limits
         return LimitsResult(limits)
+
+    def set_defaults(self, command: c.SetDefaults) -> LimitsResult:
+        """Change the history's default size, and its limit too if that has the default value."""
+        if self.limits.history_bytes == self.limits.default_history_bytes:
+            self.limits = replace(self.limits, history_bytes=command.history_bytes)
+        self.limits = replace(self.limits, default_history_bytes=command.history_bytes)
+        return LimitsResult(self.limits)
 
     def marker(self, command: c.HashMarker) -> MarkerResult:
         """Handle a state hash request: return the log index at which all nodes compute their

@@ -315,10 +315,15 @@ class Gateway:
         if options.serializable and options.revision is None and self._confirmed_at > -inf:
             header.age_ms = ceil(self._age_ms())
 
+    def note_missed(self, start: int) -> None:
+        """Note for this node's warnings that a watch's next revision is compacted."""
+        self._node.machine.note_missed(start - 1)
+
     def watch_error(self, end: WatchEnd) -> CallError:
         """Return the error that closes a watch, with the revision from which to resume."""
         more = {"resume_revision": str(end.resume_revision)}
         if end.oldest_revision is not None:
+            self.note_missed(end.resume_revision)
             more["oldest_revision"] = str(end.oldest_revision)
         leader = self._node.leader if end.reason is Reason.SHUTTING_DOWN else None
         return CallError(end.reason, Outcome.NOT_APPLIED, end.message, leader=leader, more=more)
@@ -377,6 +382,7 @@ class Gateway:
                 text = f"{field}: requested {wanted}, but the store is only at revision {at}"
                 raise CallError(Reason.FUTURE, Outcome.NOT_APPLIED, text, actual=at)
         if options.revision is not None and options.revision < machine.compacted_revision:
+            machine.note_missed(options.revision)
             oldest = machine.compacted_revision
             text = f"revision: {options.revision} is compacted; the oldest revision is {oldest}"
             more = {"oldest_revision": str(oldest)}

@@ -12,6 +12,8 @@ from kvraft.replica.interface import Node
 
 NEARLY: Final = 0.85
 """The share of a limit above which a node warns. The alert rules use the same value."""
+MISSED_MS: Final = 300_000
+"""Time for which a node warns after a client has failed because the history is too short."""
 
 Usage = Mapping[str, tuple[int, int]]
 """The use and the limit of resources, by name. A limit of 0 is unknown."""
@@ -114,6 +116,7 @@ class Capacity:
 
     def problems(self) -> Iterator[Problem]:
         """Yield a warning for each limit that is nearly reached."""
+        yield from self._history_problems()
         near = [use for use in self.uses() if use.is_near_limit]
         if crowded := [use.resource for use in near if use.scope is Scope.STRANGERS]:
             yield Code.STRANGERS_LIMITED.of(resources=", ".join(crowded))
@@ -124,6 +127,16 @@ class Capacity:
                 if used < limit or not has_own_warning:
                     problem = Code.LIMIT_NEAR.of(resource=name, used=used, limit=limit, detail=what)
                     yield replace(problem, advice=advice)
+
+    def _history_problems(self) -> Iterator[Problem]:
+        node, machine = self._node, self._node.machine
+        if (missed_ms := machine.history_missed_ms) is None:
+            return
+        now_ms = machine.cluster_time_ms + int((node.now() - node.applied_at) * 1000)
+        if now_ms - missed_ms < MISSED_MS:
+            oldest_ms = machine.oldest_event_ms
+            age_s = 0 if oldest_ms is None else (now_ms - oldest_ms) // 1000
+            yield Code.HISTORY_SHORT.of(age_s=age_s, limit_bytes=machine.limits.history_bytes)
 
     def _of_state(self) -> Usage:
         machine = self._node.machine

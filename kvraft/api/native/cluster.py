@@ -30,7 +30,7 @@ from kvraft.core.commands import (
     SetInvariant,
     SetLimits,
 )
-from kvraft.core.limits import CHANGEABLE, LIMITS_SINCE, ApplyLimits, RequestLimits
+from kvraft.core.limits import CHANGEABLE, LIMITS_SINCE, ApplyLimits, RequestLimits, range_of
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import (
     admitted,
@@ -356,8 +356,10 @@ class ClusterService:
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
         usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
-        use = self._node.machine.usage()
-        for name, (least, most) in CHANGEABLE.items():
+        machine = self._node.machine
+        usual["history_bytes"], use = machine.limits.default_history_bytes, machine.usage()
+        for name in CHANGEABLE:
+            least, most = range_of(name, machine.version)
             now = getattr(limits, name) or self._node.status().state_limit_bytes
             yield cluster_pb2.Limit(
                 name=name, value=now, usual=usual[name], least=least, most=most, used=use.get(name)

@@ -264,7 +264,8 @@ def test_administration_needs_its_verb(command, needs_admin):
 
 def test_only_the_commands_of_nodes_need_no_caller():
     assert {kind.__name__ for kind in PROPOSED_BY_NODES} == {
-        *("Attach", "Bootstrap", "Configure", "HashMarker", "MemberDisk", "NameCluster", "Upgrade")
+        *("Attach", "Bootstrap", "Configure", "HashMarker", "MemberDisk", "NameCluster", "Upgrade"),
+        "SetDefaults",
     }
     machine = with_users()
     assert reason(apply(machine, HashMarker(1))) is None

@@ -72,6 +72,7 @@ from kvraft.core.commands import (
     SessionClose,
     SessionOpen,
     SessionRequestId,
+    SetDefaults,
     SetInvariant,
     SetLimits,
     Txn,
@@ -170,6 +171,7 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (Upgrade(5, ("a", "b")), "19", "0500" + "02" + "0161" + "0162"),
         (SetLimits((Limit("leases", 5),)), "1a", "01" + "06" + b"leases".hex() + Q(5)),
         (RaiseRevision(9), "37", Q(9)),
+        (SetDefaults(1 << 25), "38", "0000000200000000"),
         (NameCluster("shop"), "1b", "04" + b"shop".hex()),
         (
             Configure(2, (Peer("a", "h:1", is_learner=True, since=7),)),

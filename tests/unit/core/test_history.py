@@ -40,7 +40,8 @@ tight = st.builds(
 class Store:
     """Keys and history as the machine changes them, and beside it a copy for each revision."""
 
-    def __init__(self):
+    def __init__(self, version=5):
+        self.version = version
         self.live, self.history = Keyspace(), History(1)
         self.revision, self.now_ms = 1, 0
         self.copies = {1: {}}
@@ -75,7 +76,7 @@ class Store:
 
     def trim(self, limits):
         """Forget as the rule says, one revision after the other; the budget is the history's."""
-        self.history.trim(self.now_ms, limits)
+        self.history.trim(self.now_ms, limits, self.version)
 
     def get(self, key, revision):
         found = self.page(revision, key, key + b"\0").entries
@@ -94,7 +95,7 @@ class Store:
         assert history.after(compacted, 99) == kept
         assert history.count == len(kept)
         assert len(history) == sum(len(each.events) for each in kept)
-        assert history.size_bytes == sum(map(accounted, kept))
+        assert history.size_bytes(self.version) == sum(accounted(it, self.version) for it in kept)
         for revision in range(compacted, self.revision + 1):
             copy = self.copies[revision]
             for key in KEYS:
@@ -105,22 +106,23 @@ class Store:
             assert history.after(revision, 2) == behind[:2]
 
 
-def accounted(revision):
+def accounted(revision, version=5):
     size = 0
     for key, record, before, _ in revision.events:
-        values = sum(len(each[0]) for each in (record, before) if each is not None)
+        counted = (record, before) if version < 6 else (before,)
+        values = sum(len(each[0]) for each in counted if each is not None)
         size += len(key) + values + EVENT_BYTES
     return size
 
 
 @pytest.fixture(autouse=True)
 def _small_chunks(monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_BYTES", 3 * EVENT_BYTES)
+    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 3)
 
 
-@given(st.lists(revisions, max_size=25), tight)
-def test_every_retained_revision_reads_as_it_was(changes, limits):
-    store = Store()
+@given(st.lists(revisions, max_size=25), tight, st.sampled_from([5, 6]))
+def test_every_retained_revision_reads_as_it_was(changes, limits, version):
+    store = Store(version)
     for written, later_ms, gap in changes:
         store.write(written, later_ms=later_ms, gap=gap)
         store.trim(limits)
@@ -128,7 +130,7 @@ def test_every_retained_revision_reads_as_it_was(changes, limits):
 
 
 @given(st.lists(revisions, max_size=25), tight)
-def test_trimming_forgets_the_oldest_and_no_more_than_it_must(changes, limits):
+def test_version_5_forgets_the_oldest_and_no_more_than_it_must(changes, limits):
     store = Store()
     kept = []
     for written, later_ms, gap in changes:
@@ -206,6 +208,7 @@ def test_history_kept_only_for_a_view_is_freed_in_slices():
         store.write({KEYS[number % 5]: b""})
     view = store.history.freeze()
     store.trim(replace(LIMITS, history_bytes=1))
+    store.history.discard(99)
     store.history.release(view)
     left = []
     while store.history.discarded:
@@ -215,7 +218,7 @@ def test_history_kept_only_for_a_view_is_freed_in_slices():
     store.history.discard(4)
 
 
-def test_trimming_does_a_bounded_amount_of_work():
+def test_version_5_trims_with_a_bounded_amount_of_work():
     """An entry drops a limited number of revisions, but more than it adds."""
     store = Store()
     for _ in range(100):
@@ -243,7 +246,7 @@ def test_dropped_history_frees_its_memory():
         assert len(store.history._chunks) <= 10, "chunks go with the last of their events"
     store.trim(replace(LIMITS, history_bytes=1))
     history = store.history
-    assert (len(history), history.count, history.size_bytes) == (0, 0, 0)
+    assert (len(history), history.count, history.size_bytes(5)) == (0, 0, 0)
     assert not history._chunks
 
 
@@ -269,10 +272,28 @@ def test_reads_in_parts_and_between_writes_are_the_same(steps, monkeypatch):
         store.check()
 
 
-def test_the_events_read_at_a_time_are_bounded_but_revisions_stay_whole():
-    history = History()
-    for revision in range(2, 12):
-        record = (b"", revision, revision, 1, 0)
-        events = tuple(Event(b"%d" % n, record, None, Cause.REQUEST) for n in range(10))
-        history.append(Revision(revision, 0, events))
-    assert [(each.revision, len(each.events)) for each in history.after(1, 2)] == [(2, 10), (3, 10)]
+@pytest.mark.parametrize(
+    "limit", [{"history_bytes": 400 * EVENT_BYTES}, {"history_revisions": 400, "history_ms": 400}]
+)
+def test_the_oldest_revision_stays_the_same_between_large_steps(limit):
+    store, oldest = Store(6), set()
+    for _ in range(1_000):
+        store.write({b"": b""}, later_ms=1)
+        store.trim(replace(LIMITS, **limit))
+        oldest.add(store.history.compacted_revision)
+        assert min(store.revision - 1, 300) <= store.history.count <= 501
+    assert 4 < len(oldest) < 9
+
+
+def test_a_value_counts_once_and_only_after_it_was_replaced():
+    store = Store(6)
+    for _ in range(3):
+        store.write({b"k": bytes(5_000)})
+    assert store.history.size_bytes(6) == 3 * (EVENT_BYTES + 1) + 2 * 5_000
+
+
+def test_a_released_view_leaves_no_retained_chunk_to_be_freed():
+    store = Store(6)
+    store.write({b"k": b""})
+    store.history.release(store.history.freeze())
+    assert not store.history.discarded

@@ -382,4 +382,4 @@ def test_a_history_that_was_cut_inside_a_chunk_returns():
     kept, again = machine._history, loaded(encoding(machine))._history
     assert kept._chunks[0].first < kept._first
     assert again.after(kept.compacted_revision, 99) == kept.after(kept.compacted_revision, 99)
-    assert (again.size_bytes, again.count, len(again)) == (kept.size_bytes, kept.count, 3)
+    assert (again.size_bytes(5), again.count, len(again)) == (kept.size_bytes(5), kept.count, 3)

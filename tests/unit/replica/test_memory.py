@@ -73,7 +73,7 @@ def test_commands_that_free_memory_or_renew_leases_continue(rig):
 
 @pytest.mark.parametrize(
     ("history", "refused"),
-    [(256 * MIB, "n2 may use 300 MiB"), (64 * MIB, None), (16 * MIB, None), (1 << 40, None)],
+    [(256 * MIB, "n2 may use 300 MiB"), (64 * MIB, None), (16 * MIB, None), (1 << 41, None)],
 )
 def test_a_longer_history_without_room_is_refused(rig, history, refused):
     """Otherwise every write would be refused from then on."""
@@ -104,20 +104,22 @@ def test_writes_continue_after_a_delete(rig):
 
 
 @pytest.mark.parametrize("size", [30, 250, 4_000])
-def test_a_history_that_fills_with_overwrites_takes_no_room_from_the_state(size):
+@pytest.mark.parametrize(("version", "copies"), [(5, 2), (6, 1)])
+def test_a_history_that_fills_with_overwrites_takes_no_room_from_the_state(size, version, copies):
     """Otherwise values could not be overwritten in a full store, even after a delete."""
     empty = Amounts(10_000, 10_000 * size, 0, 0, 0, 0, 0, 0)
-    events = HISTORY // (200 + 2 * size)
+    events = HISTORY // (200 + copies * size)
     full = empty._replace(events=events, history_bytes=HISTORY)
 
-    assert history_bytes(full, HISTORY) == history_bytes(empty, HISTORY) < 1.2 * HISTORY
+    reserved = history_bytes(empty, HISTORY, version)
+    assert history_bytes(full, HISTORY, version) == reserved < 1.35 * HISTORY
 
 
 def test_a_history_of_other_sizes_than_the_state_counts_as_it_is():
     large = Amounts(10, 10 * MIB, 0, 0, 0, 0, 0, 0)
     counters = large._replace(events=HISTORY // 220, history_bytes=HISTORY)
 
-    assert history_bytes(counters, HISTORY) > 1.5 * history_bytes(large, HISTORY)
+    assert history_bytes(counters, HISTORY, 5) > 1.5 * history_bytes(large, HISTORY, 5)
 
 
 def test_a_small_node_keeps_less_log_and_shorter_queues():

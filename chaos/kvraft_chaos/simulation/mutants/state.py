@@ -390,8 +390,8 @@ def history_trimmed_by_local_clock() -> Patch:
         now_ms[0] = int(self.now() * 1000)
         return apply(self, index, payload)
 
-    def by_own_clock(self: History, _: int, limits: ApplyLimits) -> None:
-        trim(self, now_ms[0], limits)
+    def by_own_clock(self: History, _: int, limits: ApplyLimits, version: int) -> None:
+        trim(self, now_ms[0], limits, version)
 
     return together(
         replaced(Replica, "apply", notes_clock), replaced(History, "trim", by_own_clock)
@@ -417,15 +417,14 @@ def history_missing_from_snapshots() -> Patch:
 @mutant("what_is_forgotten_is_refused", "forgotten-but-answered")
 def read_of_a_forgotten_revision_answered() -> Patch:
     """Bug: a read at a compacted revision returns newer data instead of an error."""
-    forget = History._forget_oldest  # noqa: SLF001 - the bug is injected here
+    forget = History._forget_through  # noqa: SLF001 - the bug is injected here
 
-    def without_note(self: History) -> int:
+    def without_note(self: History, position: int) -> None:
         before = self.compacted_revision
-        count = forget(self)
+        forget(self, position)
         self.compacted_revision = before
-        return count
 
-    return replaced(History, "_forget_oldest", without_note)
+    return replaced(History, "_forget_through", without_note)
 
 
 def _hash_without(*left_out: str) -> Patch:
