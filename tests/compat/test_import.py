@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import pytest
 from certificate_files import certificates
 from command_line import kvraft
 from compat.clusters import LIMIT_S, addresses
-from compat.tools import environment
+from compat.tools import environment, etcd_program, run
 from waiting import until
 
 from kvraft.cli.data.migration import copying
@@ -21,6 +22,7 @@ from kvraft.cli.data.migration.connection import Connection
 from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.reading import count_of, paged, range_of
 from kvraft.etcd import kv_pb2
+from kvraft_client import Client
 
 LEASE = 0x694D77AA9E38260F
 PATIENT = ("--timeout", "60")
@@ -182,6 +184,31 @@ def test_an_import_and_an_export_that_are_killed_are_finished_later(start_cluste
         waiters = paged(target.range, range_of(b"lock/"))
         assert [it.lease for it in sorted(waiters, key=lambda it: it.create_revision)] == queue
     assert count_of(last, JOURNALS)[1] == 0
+
+
+def test_etcdutl_raises_the_revision_by_the_printed_number(
+    start_cluster, connect, control, tmp_path
+):
+    source, target = start_cluster("kvraft", 1), start_cluster("etcd", 1)
+    put(connect(source), numbered(300))
+    with Client(source.endpoints[0], timeout=LIMIT_S) as kv:
+        last = kv.raise_revision(5_000)
+    words = ["export", "--endpoints", *source.endpoints, "--to-etcd", *target.endpoints, *PATIENT]
+    flags = kvraft(*words).stdout.splitlines()[-1].partition(": ")[2].split()
+
+    control(target.endpoints, "snapshot", "save", str(tmp_path / "db"))
+    target.kill(0)
+    shutil.rmtree(data := target.folder / target.option(0, "data-dir"))
+    names = ("name", "initial-cluster", "initial-advertise-peer-urls")
+    flags += [f"--data-dir={data}", *(f"--{name}={target.option(0, name)}" for name in names)]
+    run(etcd_program("etcdutl"), "snapshot", "restore", tmp_path / "db", *flags)
+    target.restart(0)
+    target.wait_until_ready()
+
+    assert contents(connect(target)) == contents(connect(source))
+    assert count_of(connect(target), b"")[0] > last
+    again = json.loads(kvraft(*words, "-o", "json").stdout)
+    assert (again["loaded"], again["verified"], again["bump_revision"]) == (0, True, None)
 
 
 def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect):

@@ -11,6 +11,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -100,6 +101,7 @@ class Operator:
             list(hosts.map(restore, nodes))
         for node in nodes:
             etcd.restart(node)
+        etcd.wait_until_ready()
 
 
 @pytest.mark.long
@@ -140,12 +142,11 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         pods = f"/api/v1/namespaces/default/pods?labelSelector=app%3D{name}"
         until(lambda: len(plane.names(pods)) == 3, LIMIT_S)
 
-    def move(name, *steps):
+    def move(name, heading):
         """Restart the API server on a store. Return the seconds of the outage and the recovery."""
         expected, stopped = objects(), time.monotonic()
         plane.stop("kube-apiserver")
-        for step in steps:
-            step()
+        operator.follow(heading)
         plane.start_server(servers(getattr(operator, name)))
         started = time.monotonic()
         deploy(f"on-{name}")
@@ -163,12 +164,14 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         operator.follow("Kubernetes")
         create(range(-100, 0))
         plane.call("DELETE", f"{MAPS}/map-0")
-        there = move("kvraft", lambda: operator.follow("The final copy"))
+        there = move("kvraft", "The final copy")
 
         create(range(-200, -100))
         plane.call("DELETE", f"{MAPS}/map-1")
         operator.replace_etcd()
-        back = move("etcd", lambda: operator.follow("Exporting"), operator.raise_revision)
+        operator.follow("Raising the revision in advance")
+        operator.raise_revision()
+        back = move("etcd", "Exporting")
 
     assert max(there[0], back[0]) <= DOWN_S
     assert max(there[1], back[1]) <= RECOVERY_S
@@ -249,8 +252,9 @@ def test_patroni_moves_there_and_back(start_cluster):
             operator.follow("Patroni")
             move(operator.kvraft, lambda: operator.follow("The final copy"))
             operator.replace_etcd()
-            export, set_password = ("Exporting", 0), ("Patroni", 3)
-            move(operator.etcd, lambda: [operator.follow(*it) for it in (export, set_password)])
+            export = partial(operator.follow, "Exporting")
+            set_password = partial(operator.follow, "Patroni", 3)
+            move(operator.etcd, export, set_password, operator.raise_revision)
 
         print(f"inserts: {len(inserts)}, of which {inserts.count(None)} failed")
         assert set(inserts) == {""}

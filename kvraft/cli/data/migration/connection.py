@@ -34,6 +34,7 @@ CHANNEL_OPTIONS = (
 
 # etcd's API identifies errors by their text.
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
+FUTURE = "etcdserver: mvcc: required revision is a future revision"
 LEASE_EXISTS = "etcdserver: lease already exists"
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 NO_USER = "etcdserver: user name is empty"

@@ -1,9 +1,9 @@
-"""Separates kvraft's revisions from those that etcd's clients remember."""
+"""Separates the target's revisions from those that the source's clients remember."""
 
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import COMPACTED, PERMISSION_DENIED, Rejected
+from kvraft.cli.data.migration.connection import COMPACTED, FUTURE, PERMISSION_DENIED, Rejected
 from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import count_of, range_of
@@ -46,7 +46,7 @@ def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
         return Separation(_OBSTACLES[error.reason], is_compacted=False)
     if compacts:
         comparison.target.compact(revision)
-    return Separation(None, compacts or _is_compacted(comparison))
+    return Separation(None, compacts or _has_compacted(comparison))
 
 
 def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
@@ -60,13 +60,22 @@ def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
     return keys - journals > plan.copied_keys
 
 
-def _is_compacted(comparison: Comparison) -> bool:
+def bump_for_etcd(comparison: Comparison) -> int | None:
+    """Return the amount by which `etcdutl` must raise etcd's revision, or None if it has done so.
+
+    The leap covers the revisions that kvraft issues until its last client has moved.
+    """
+    return None if _has_compacted(comparison) else comparison.source.revision + REVISION_LEAP
+
+
+def _has_compacted(comparison: Comparison) -> bool:
+    """Return whether the target refuses a watch that resumes from the source's revision."""
     request = range_of(comparison.source.prefix)
     request.revision, request.count_only = comparison.source.revision + 1, True
     try:
         comparison.target.range(request)
     except Rejected as error:
-        if error.text != COMPACTED:
+        if error.text not in (COMPACTED, FUTURE):
             raise
-        return True
+        return error.text == COMPACTED
     return False

@@ -15,11 +15,11 @@ from kvraft.cli.data.migration.leases import LeaseKeeper
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
 from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import Changes, count_of
+from kvraft.cli.data.migration.revisions import bump_for_etcd
 from kvraft.cli.data.migration.stores import begin, connected, guarded_prefixes
 from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import print_json
-from kvraft.core.limits import REVISION_LEAP
 
 NOTHING_WRITTEN = "nothing was exported"
 
@@ -32,11 +32,6 @@ class Result:
     revision: int
     """etcd's revision after the export."""
     changes: Changes
-
-    @property
-    def bump(self) -> int:
-        """The amount by which etcd's revision must rise. kvraft may still issue revisions."""
-        return self.changes.revision + REVISION_LEAP
 
 
 def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
@@ -59,6 +54,7 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
                 comparison.reorders_any = True
                 comparison.journal.verified = comparison.source.revision
             plan = Plan(comparison, "checking")
+            bump = bump_for_etcd(comparison)
         except CopyFailed as error:
             raise failure(f"error: {NOTHING_WRITTEN}: {error}") from error
         if plan.is_refused:
@@ -70,7 +66,7 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
             )
         result = None if choices.dry_run else _copy(comparison, plan, inventory, keeper)
     with printing_result(NOTHING_WRITTEN if result is None else "the keys were exported"):
-        _print_report(comparison, plan, inventory, result, as_json=settings.as_json)
+        _print_report(comparison, plan, inventory, result, bump, as_json=settings.as_json)
     if is_exposed:
         tell(
             "WARNING: etcd requires no logins, so ANYONE who can reach it can read and change the "
@@ -98,6 +94,7 @@ def _print_report(
     plan: Plan,
     inventory: Inventory,
     result: Result | None,
+    bump: int | None,
     *,
     as_json: bool,
 ) -> None:
@@ -109,29 +106,28 @@ def _print_report(
             "kvraft_revision": revision,
             "etcd_revision": result and result.revision,
             "kvraft_changes": result and result.changes._asdict(),
-            "bump_revision": result and result.bump,
+            "bump_revision": bump,
             "users_with_password": inventory.with_password,
             "not_copied": inventory.losses,
         }
         print_json(fields)
     else:
         typer.echo(report.summary(comparison, plan, is_verified=is_verified))
-        if result is not None:
-            typer.echo(
-                f"raise etcd's revision with: --bump-revision {result.bump} --mark-compacted"
-            )
+        if bump is not None:
+            typer.echo(f"raise etcd's revision with: --bump-revision {bump} --mark-compacted")
     for what, names in inventory.losses.items():
         note(f"etcd cannot hold {what.replace('_', ' ')}: {report.listed(names)}")
     if result is None:
         return
     report.note_leases(comparison)
     report.note_accounts(result.accounts, inventory.with_password, "etcdctl user passwd")
-    tell(
-        f"TO DO: kvraft was at revision {revision}, and etcd is at {result.revision}. Before any "
-        "program moves, save a snapshot of etcd, and start every member from the result of "
-        f"`etcdutl snapshot restore --bump-revision {result.bump} --mark-compacted`. Otherwise "
-        "restart every program that remembers revisions"
-    )
+    if bump is not None:
+        tell(
+            f"TO DO: kvraft was at revision {revision}, and etcd is at {result.revision}. Before "
+            "any program moves, save a snapshot of etcd, and start every member from the result of "
+            f"`etcdutl snapshot restore --bump-revision {bump} --mark-compacted`. Otherwise "
+            "restart every program that remembers revisions"
+        )
     if not result.changes.is_empty:
         tell(
             f"WARNING: kvraft has changed since revision {revision} ({result.changes}), and etcd "

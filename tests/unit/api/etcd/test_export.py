@@ -47,6 +47,19 @@ def test_keys_leases_and_queues_arrive_and_no_journal_does(source, target):
     assert f"--bump-revision {shown['bump_revision']} " in export(source, target).stdout
 
 
+def test_a_revision_that_was_raised_after_a_dry_run_needs_no_second_bump(source, target):
+    source.put(ABC)
+    bump = json.loads(export(source, target, "--dry-run", "-o", "json").stdout)["bump_revision"]
+    target.client.raise_revision(bump)
+    assert "--bump-revision" in export(source, target, "--dry-run").stdout
+    target.compact()
+    source.put({b"a": b"later"})
+
+    done = export(source, target)
+
+    assert (done.exit_code, "--bump-revision" in done.output) == (0, False)
+
+
 @pytest.mark.parametrize("values", [{b"other": b""}, {b"a": b"other"}, {b"a": b"1"}])
 def test_an_etcd_with_keys_is_refused(source, target, values):
     source.put(ABC)
