@@ -197,8 +197,9 @@ class _Load:
             except grpc.aio.AioRpcError as error:  # an overloaded node may refuse work
                 self._done[f"{name} with {error.code().name}"] += 1
                 await asyncio.sleep(POLL_S)
-            except ConnectionError:  # an overloaded node serves the newest handshakes first
-                self._done[f"{name} with a timeout"] += 1
+            except ConnectionError as error:
+                self._done[f"{name} with {type(error).__name__}"] += 1
+                await asyncio.sleep(POLL_S)
 
     async def _change(self) -> None:
         await self._client.put("watched", VALUE)
@@ -222,5 +223,7 @@ class _Load:
             response = await reader.read()
         finally:
             writer.transport.abort()
+        if not response or response.startswith(b"HTTP/1.1 503"):
+            raise ConnectionRefusedError
         if not response.startswith(b"HTTP/1.1 200"):
             raise ClusterError(f"POST {path} failed: {response[:500]!r}")

@@ -114,6 +114,8 @@ class Scheduler:
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
+        self._handlers_s = 0.0
+        """Time for which handlers have run since the last `_iterate`."""
         self._is_scheduled = False
 
     # -- Callbacks
@@ -224,6 +226,7 @@ class Scheduler:
                 finally:
                     error, awaits_turn = None, self._running is None
                     self._switch(None)
+                    self._handlers_s += self._since - began
                     # One cheap step does not make a heavy handler light.
                     recent_s = max(self._since - began, recent_s * 3 / 4)
                 try:
@@ -260,9 +263,12 @@ class Scheduler:
     def _iterate(self) -> None:
         if self._running is not None:
             self._switch(None)
-        self._light.left_s = self._budget_s
+        # The event loop may have resumed handlers earlier in this very iteration.
+        light, self._handlers_s, handlers_s = self._light, 0.0, self._handlers_s
+        light.left_s = self._budget_s - handlers_s
         if len(self._in_use) > _ALWAYS_IN_USE:
             self._give_shares()
+        light.left_s = max(light.left_s, light.share_s)
         try:
             for each in self._in_use:
                 if each.steps and each.left_s > 0 and not each.is_resting:

@@ -217,6 +217,18 @@ async def test_a_thousand_handlers_that_wake_together_start_in_order_and_keep_th
 
 
 @pytest.mark.asyncio
+async def test_handlers_that_precede_the_steps_of_an_iteration_count_against_its_budget() -> None:
+    tasks = Tasks()
+    handlers = asyncio.gather(*(tasks.paced(MS) for _ in range(30)))
+    for _ in range(30):
+        tasks.scheduler.soon(Priority.LIGHT, partial(tasks.work, MS))
+
+    await handlers
+
+    assert max(tasks.spent.values()) <= BUDGET_S * (1 + SHARES[Priority.LIGHT]) + 2.01 * MS
+
+
+@pytest.mark.asyncio
 async def test_a_lone_handler_never_waits() -> None:
     tasks = Tasks()
 
