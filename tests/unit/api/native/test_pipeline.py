@@ -111,8 +111,9 @@ async def test_simultaneous_answers_share_a_message(node: ScriptedNode, pipe: Pi
 
 
 async def test_reads_of_one_message_that_ask_for_the_same_wait_together(
-    node: ScriptedNode, pipe: Pipe
+    node: ScriptedNode, pipe: Pipe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(node.scheduler, "should_yield", lambda: False)  # a pause splits the reads
     asked: list[int] = []
     barrier = node.read_barrier
 

@@ -186,6 +186,7 @@ async def test_a_strangers_pipeline_waits_for_one_read_barrier_at_a_time(monkeyp
             barrier(deadline, lambda denied: (waiting.remove(reads), done(denied)), reads)
 
         monkeypatch.setattr(node.node, "read_barrier", observed)
+        monkeypatch.setattr(node.node.scheduler, "should_yield", lambda: False)  # keeps one batch
         client.send(headers(1, PIPELINE), data(1, message(READS), end=True))
         assert (await client.reply(1)).status == OK
         client.send(headers(3, PIPELINE, **USER), data(3, message(READS), end=True))
