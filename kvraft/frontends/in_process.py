@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 import grpc
@@ -35,9 +35,11 @@ class InProcessCall:
     ) -> None:
         """Prepare a call of the method at `path`. Must be called on the node's event loop.
 
-        `answer` receives each response, and `open_with` receives any initial metadata.
+        `answer` receives each response. If it returns an awaitable, the handler waits for that, as
+        it does for a client that is not reading. `open_with` receives any initial metadata.
         """
-        self._services, self._method = services, services.methods[path]
+        api = services.etcd if services.etcd and path in services.etcd.methods else services
+        self._services, self._method = services, api.methods[path]
         self._answer, self._open_with, self._metadata = answer, open_with, metadata
         self._loop = asyncio.get_running_loop()
         self._until = None if timeout_s is None else self._loop.time() + timeout_s
@@ -54,7 +56,7 @@ class InProcessCall:
     async def run(self) -> CallEnded | None:
         """Serve the call; return its status if it failed."""
         try:
-            await self._serve()
+            await self._services.gateway.scheduler.pace(self._serve())
         except CallError as error:
             status = status_for(self._services, self._method, error)
             return CallEnded(grpc.StatusCode[status.code.name], status.message, status.trailer)
@@ -86,4 +88,5 @@ class InProcessCall:
             yield self._method.decode(data)
 
     async def _send(self, response: Any) -> None:
-        self._answer(self._method.encode(response))
+        if isinstance(room := self._answer(self._method.encode(response)), Awaitable):
+            await room

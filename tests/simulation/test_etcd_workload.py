@@ -1,18 +1,41 @@
-"""Random requests of etcd's API agree with the model and run at most once, under random faults."""
+"""What clients get from the real handlers of etcd's API agrees with the model, under faults."""
+
+import json
+import os
+import subprocess
+import sys
 
 import pytest
 from released import environment_of
 
-from kvraft_chaos.simulation.etcd_clients import ETCD
+from kvraft_chaos.simulation import campaign
+from kvraft_chaos.simulation.etcd.workload import ETCD, NATIVE_EVERY
 from kvraft_chaos.simulation.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
 
 
-def test_writes_outlast_faults():
-    run = run_seed(1, workload=ETCD)
+def test_every_service_is_used_under_faults(played):
+    run = played(NATIVE_EVERY, workload=ETCD)
     assert run.violations == []
-    assert run.counts["etcd_results"] > 50
-    assert run.counts["etcd_range_reads"] > 20
+    assert run.crashes > 0
+    for name in ("results", "reads", "watch_events", "watch_progress", "keepalives"):
+        assert run.counts[f"etcd_{name}"] > 10, name
+    assert run.counts["etcd_locks_granted"] > 2
+
+
+@pytest.mark.slow
+def test_a_seed_repeats_exactly_in_another_process(played):
+    program = (
+        "import json; from kvraft_chaos.simulation import campaign, runs;"
+        f"campaign.HORIZON = {campaign.HORIZON};"
+        f"run = runs.run_seed({NATIVE_EVERY}, workload={ETCD!r});"
+        "print(json.dumps([run.trace, run.counts]))"
+    )
+    other = "4242" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
+    environment = {**os.environ, "PYTHONHASHSEED": other}
+    printed = subprocess.check_output([sys.executable, "-c", program], env=environment)
+    run = played(NATIVE_EVERY, workload=ETCD)
+    assert json.loads(printed) == [run.trace, run.counts]
 
 
 @pytest.mark.usefixtures("_whole_runs")

@@ -2,6 +2,7 @@
 
 from collections import Counter, deque
 
+from core_etcd_reads import CheckedRead, check_reply
 from core_pair import Pair, name_of
 from core_states import MEMBERS, encoding, knowing, loaded
 from core_traffic import KEYS, LEASE_IDS, Traffic
@@ -18,8 +19,7 @@ from kvraft_chaos.model.etcd import selected, writes_twice
 from kvraft_chaos.model.store import without_messages
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.etcd_reads import CheckedRead, check_reply
-from kvraft_chaos.simulation.etcd_traffic import EtcdCommands
+from kvraft_chaos.simulation.etcd.traffic import EtcdCommands
 
 HISTORY_BYTES = [1_000, 6_000, 6_000, 60_000]
 """The smallest size is too small for the reply to a command that changes three keys."""

@@ -14,7 +14,6 @@ from kvraft_chaos.run.request import known
 from kvraft_chaos.simulation import (
     access_frontend,
     damage,
-    etcd_frontend,
     failure_file,
     members,
     report,
@@ -23,7 +22,7 @@ from kvraft_chaos.simulation import (
 from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.damage import DAMAGE
-from kvraft_chaos.simulation.etcd_clients import ETCD
+from kvraft_chaos.simulation.etcd import workload as etcd
 from kvraft_chaos.simulation.members import MEMBERS
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
@@ -43,7 +42,7 @@ TRACE_LINES = 40
 COUNTED = {
     ACCESS: access_frontend.COUNTED,
     DAMAGE: damage.COUNTED,
-    ETCD: etcd_frontend.COUNTED,
+    etcd.ETCD: etcd.COUNTED,
     MEMBERS: members.COUNTED,
     STRANGERS: strangers.COUNTED,
 }
@@ -149,11 +148,11 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, ACCESS, ETCD, OPERATORS, DAMAGE, MEMBERS, STRANGERS),
+        choices=(*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, MEMBERS, STRANGERS),
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
         f"{ACCESS} (users whose rights keep changing), "
-        f"{ETCD} (requests of etcd's API, with a rolling upgrade in every third seed), "
+        f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
         f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
         "cluster); the default is a random mix of client operations",

@@ -23,8 +23,8 @@ from kvraft_chaos.simulation.campaign import Campaign
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import Answering
 from kvraft_chaos.simulation.clients import Clients
-from kvraft_chaos.simulation.etcd_clients import LEASE_IDS
-from kvraft_chaos.simulation.etcd_traffic import EtcdCommands
+from kvraft_chaos.simulation.etcd.traffic import EtcdCommands
+from kvraft_chaos.simulation.etcd.workload import LEASE_IDS
 from kvraft_chaos.simulation.nemesis import CLIENTS, Fault, draw_plan
 from kvraft_chaos.simulation.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.workload_clients import WorkloadClients

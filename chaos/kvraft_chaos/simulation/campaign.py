@@ -17,7 +17,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft_chaos.simulation.application import Bounds, Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.clients import Clients
-from kvraft_chaos.simulation.etcd_clients import ETCD, EtcdClients
+from kvraft_chaos.simulation.etcd.workload import ETCD, EtcdClients
 from kvraft_chaos.simulation.invariants import Violation
 from kvraft_chaos.simulation.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.node import Settings

@@ -129,6 +129,8 @@ class ClientNetwork:
         self.links: dict[tuple[str, str], ClientLink] = {}
         self.crash_client: Callable[[str, float], None] = lambda _client, _seconds: None
         """Callback that kills a client and restarts it after the given number of seconds."""
+        self.stop_services: Callable[[SimulatedNode], None] | None = None
+        """Callback that ends the calls of a node that shuts down, if the run has real services."""
 
     def add_client(self, name: str) -> None:
         """Give a client a link to every node."""

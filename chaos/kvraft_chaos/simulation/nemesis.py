@@ -209,6 +209,8 @@ STOP_SECONDS = (1.0, 2.0)
 finishing pending requests. The real server uses the same values.
 """
 STOP_LOOK_SECONDS = 0.01
+STOP_GRACE_SECONDS = 0.1
+"""Time in which a node that shuts down can tell its clients why their calls end."""
 AGAIN_SECONDS = 0.1
 """Downtime of a process that is restarted immediately, in seconds."""
 FLAP_SECONDS = 0.15
@@ -310,11 +312,24 @@ class Nemesis:
             if limits:
                 self._world.scheduler.after(STOP_LOOK_SECONDS, partial(look, since, limits))
             else:
-                self._crash(node, power=False)
-                self._after(fault.seconds, partial(self._start, node))
+                self._leave(node, process, fault.seconds)
 
         node.post(begin)
         look(self._world.now, STOP_SECONDS)
+
+    def _leave(self, node: SimulatedNode, process: Process, seconds: float) -> None:
+        """End a shutdown: fail the open calls, exit, and start again after `seconds`."""
+
+        def leave() -> None:
+            if node.process is process:
+                self._crash(node, power=False)
+                self._after(seconds, partial(self._start, node))
+
+        if (stop_services := self._world.front.stop_services) is None:
+            leave()
+        else:
+            node.post(partial(stop_services, node))
+            self._world.scheduler.after(STOP_GRACE_SECONDS, leave)
 
     def _power_loss(self, fault: Fault) -> None:
         self._crash(self._node(fault), power=True)

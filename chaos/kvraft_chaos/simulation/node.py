@@ -1,5 +1,6 @@
 """A simulated machine, which runs at most one process of the real node."""
 
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
@@ -55,6 +56,7 @@ from kvraft_chaos.simulation.disk import (
     crash_at,
 )
 from kvraft_chaos.simulation.invariants import Invariants, LogView, Observed
+from kvraft_chaos.simulation.load import Load
 from kvraft_chaos.simulation.network import NodeNetwork, Reach
 from kvraft_chaos.simulation.node_log import DATA as DATA  # noqa: PLC0414 - a released import path
 from kvraft_chaos.simulation.node_log import LiveLog, stored_log
@@ -151,7 +153,8 @@ class Process:
         """Returns a uniform random number in [0, 1)."""
         self.wake = node.wake
         """Requests an event loop iteration."""
-        self.scheduler = NodeScheduler(self.now, lambda step: self._after(0.0, step), self._after)
+        self._ready: deque[Callable[[], object]] = deque()
+        self.scheduler = NodeScheduler(node.shared.load.work_clock, self.soon, self._after)
         self._network = node.shared.network
         self._seen_commit = self._seen_term_led = self._seen_length = -1
         self._seen_history: object = None
@@ -298,7 +301,15 @@ class Process:
             self.disk_failed = True
             raise
 
-    def _after(self, seconds: float, action: Callable[[], None]) -> None:
+    def soon(self, action: Callable[[], object]) -> None:
+        """Run a callback after the earlier ones, as an event loop does. Load may delay it."""
+        self._ready.append(action)
+        self._after(self._node.shared.load.lag(), self._run_oldest)
+
+    def _run_oldest(self) -> None:
+        self._ready.popleft()()
+
+    def _after(self, seconds: float, action: Callable[[], object]) -> None:
         self._node.after(self, seconds, action)
 
     def _snapshot_begun(self) -> None:
@@ -501,13 +512,14 @@ class ClusterEnvironment:
     seed: int
     trace: Callable[[str], None]
     applied_log: AppliedLog
+    load: Load
     counters: dict[str, int] = field(default_factory=dict)
     process_started: list[Callable[["SimulatedNode"], None]] = field(default_factory=list)
     process_ended: list[Callable[[str, bool], None]] = field(default_factory=list)
     """Callbacks for a process exit, called with the node name and whether power was lost."""
 
-    def count(self, what: str) -> None:
-        self.counters[what] = self.counters.get(what, 0) + 1
+    def count(self, what: str, times: int = 1) -> None:
+        self.counters[what] = self.counters.get(what, 0) + times
 
 
 class SimulatedNode:

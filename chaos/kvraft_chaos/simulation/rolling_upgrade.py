@@ -6,17 +6,19 @@ machine. Both must return the same results and reach the same state.
 
 from functools import partial
 
-from kvraft.core.commands import Limit, Outcome, Reason, SetLimits
+from kvraft.core.commands import Limit, Outcome, Reason, SetLimits, version_of
+from kvraft.core.etcd_commands import EtcdPut
 from kvraft.core.results import Refused
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
-from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.world import World
 
+ETCD_SINCE = version_of(EtcdPut(b"key", b""))
+"""The first cluster version with etcd's API."""
 OLD_VERSIONS = range(NEWEST_VERSION - 1, ETCD_SINCE - 2, -1)
 """The versions from which consecutive seeds upgrade, down to the last one without etcd's API."""
 REPLACING = (1.0, 12.0)

@@ -7,13 +7,14 @@ cancelled.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
 import grpc
 
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
+from kvraft.frontends.metadata import Metadata
 from kvraft_chaos.simulation.client_process import (
     GIVE_UP,
     RESEND,
@@ -28,13 +29,22 @@ from kvraft_chaos.simulation.scheduler import Scheduler
 from kvraft_client.rpc import CallFailed
 from kvraft_client.testing.aio_call import AioCall, Codec
 
+CONNECTION_RESET: Final = "connection reset"
+"""The text of the status with which a call fails if its connection breaks."""
+
 
 class Grpc:
     """All gRPC connections of a run, and the services that they reach."""
 
     def __init__(
-        self, scheduler: Scheduler, network: ClientNetwork, nodes: dict[str, SimulatedNode]
+        self,
+        scheduler: Scheduler,
+        network: ClientNetwork,
+        nodes: dict[str, SimulatedNode],
+        **options: Any,
     ) -> None:
+        """`options` are passed to the `Services` of each node."""
+        self._options = options
         self.scheduler, self.network, self.nodes = scheduler, network, nodes
         self.report = next(iter(nodes.values())).shared.invariants.report
         self._served: dict[str, ServedNode] = {}
@@ -51,8 +61,14 @@ class Grpc:
         if served is None or served.process is not process:
             if served is not None:
                 served.loop.end()
-            served = self._served[node.name] = ServedNode(node, process)
+            served = self._served[node.name] = ServedNode(node, process, **self._options)
         return served
+
+    def stop_services(self, node: SimulatedNode) -> None:
+        """End the streams and the waiting calls of a node, as its shutdown does."""
+        assert node.process is not None
+        served = self.served(node, node.process)
+        served.loop.run(served.services.stop)
 
     def close(self) -> None:
         """Stop all handlers. A handler that never started would cause a warning when collected."""
@@ -65,10 +81,17 @@ class ServedNode:
 
     def __init__(self, node: SimulatedNode, process: Process, **options: Any) -> None:
         """`options` are passed to `Services`."""
-        self.process = process
+        self.process, self.load = process, node.shared.load
+
+        def after(seconds: float, action: Callable[[], object]) -> None:
+            if seconds:
+                node.after(process, seconds / node.clock.rate, action)
+            else:
+                process.soon(action)
+
         self.loop = SimulatedLoop(
             node.local_time,
-            lambda seconds, action: node.after(process, seconds / node.clock.rate, action),
+            after,
             lambda text: node.shared.invariants.report("exception", f"{node.name}: {text}"),
         )
         self.services = self.loop.run(lambda: Services(application(node), **options))
@@ -117,12 +140,17 @@ class SimulatedCall(AioCall):
     """The client side of a simulated gRPC call."""
 
     def __init__(
-        self, channel: "SimulatedChannel", path: str, encode: Codec, decode: Codec
+        self,
+        channel: "SimulatedChannel",
+        path: str,
+        encode: Codec,
+        decode: Codec,
+        metadata: Metadata = (),
     ) -> None:
         super().__init__(channel.loop, encode, decode)
         self.channel = channel
         self._world, self._link = channel.world, channel.link
-        self._path = path
+        self.path, self.metadata = path, metadata
         self._up = _Lane(self._world, self._link, self.broken)
         self._down = _Lane(self._world, self._link, self.broken, answers=True)
         self._process = self._link.process
@@ -158,7 +186,12 @@ class SimulatedCall(AioCall):
     def broken(self) -> None:
         """Fail the call because its connection broke."""
         self._at_node(_Served.cancel)
-        self._over(CallFailed(grpc.StatusCode.UNAVAILABLE, "connection reset"))
+        self._over(CallFailed(grpc.StatusCode.UNAVAILABLE, CONNECTION_RESET))
+
+    def ping(self) -> None:
+        """Fail the call if the process that has accepted it is gone."""
+        if self._process not in (None, self._world.nodes[self._link.node].process):
+            self.broken()
 
     def _give_up(self, why: BaseException) -> bool:
         if self.is_over:
@@ -189,7 +222,7 @@ class SimulatedCall(AioCall):
         self._link.process = self._process = process
 
         def serve() -> None:
-            self._served = _Served(self._world.served(node, process), self, self._path, timeout_s)
+            self._served = _Served(self._world.served(node, process), self, timeout_s)
 
         node.post(serve)
 
@@ -214,25 +247,37 @@ class SimulatedCall(AioCall):
 class _Served:
     """The server side of a simulated gRPC call."""
 
-    def __init__(
-        self, server: ServedNode, call: SimulatedCall, path: str, timeout_s: float | None
-    ) -> None:
-        self._call = call
+    def __init__(self, server: ServedNode, call: SimulatedCall, timeout_s: float | None) -> None:
+        self._server, self._call = server, call
         services, loop = server.services, server.loop
         self._served = loop.run(
-            lambda: InProcessCall(services, path, call.answer, timeout_s=timeout_s)
+            lambda: InProcessCall(
+                services, call.path, self._answer, timeout_s=timeout_s, metadata=call.metadata
+            )
         )
         self.came = self._served.came
         """Handles a message from the client. None means that the client has finished sending."""
         self._task = loop.run(lambda: loop.create_task(self._run()))
+        self._task.add_done_callback(_raise_failure)
 
     def cancel(self) -> None:
         """Cancel the handler, because the client is gone."""
         self._task.cancel()
 
+    def _answer(self, data: bytes) -> Awaitable[None] | None:
+        self._call.answer(data)
+        seconds = self._server.load.stall()
+        return asyncio.sleep(seconds) if seconds else None
+
     async def _run(self) -> None:
         end = await self._served.run()
         self._call.answered(end and CallFailed(end.code, end.details, end.trailer))
+
+
+def _raise_failure(task: "asyncio.Task[None]") -> None:
+    """Let the loop report a bug in a handler now, and not when the task is collected."""
+    if not task.cancelled():
+        task.result()
 
 
 class SimulatedChannel:
@@ -252,10 +297,9 @@ class SimulatedChannel:
         """Return a function that starts a call to the gRPC method at `path`."""
 
         def begin(
-            request: Any = None, timeout: float | None = None, metadata: None = None
+            request: Any = None, timeout: float | None = None, metadata: Metadata | None = None
         ) -> SimulatedCall:
-            del metadata  # Simulated clients send no cluster name in the metadata.
-            call = SimulatedCall(self, path, encode, decode)
+            call = SimulatedCall(self, path, encode, decode, metadata or ())
             call.begin(timeout)
             # If no request is given, the caller streams the messages itself.
             if request is not None:
@@ -270,6 +314,14 @@ class SimulatedChannel:
 
     async def close(self) -> None:
         """Cancel this channel's calls. Calls on a newer channel to the same node continue."""
-        for call in list(self.link.streams):
-            if isinstance(call, SimulatedCall) and call.channel is self:
-                call.cancel()
+        for call in self._calls():
+            call.cancel()
+
+    def ping(self) -> None:
+        """Fail the calls whose node has gone unnoticed, as gRPC's keepalive pings do."""
+        for call in self._calls():
+            call.ping()
+
+    def _calls(self) -> list[SimulatedCall]:
+        calls = (each for each in self.link.streams if isinstance(each, SimulatedCall))
+        return [call for call in calls if call.channel is self]

@@ -14,7 +14,7 @@ from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
-from kvraft_chaos.simulation.etcd_clients import ETCD
+from kvraft_chaos.simulation.etcd.workload import ETCD
 from kvraft_chaos.simulation.liveness import LivenessCampaign
 from kvraft_chaos.simulation.members import MEMBERS, MembersCampaign
 from kvraft_chaos.simulation.mutants import MUTANTS

@@ -12,6 +12,7 @@ from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import ClientNetwork
 from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.invariants import Invariants
+from kvraft_chaos.simulation.load import Load
 from kvraft_chaos.simulation.network import Network
 from kvraft_chaos.simulation.node import ClusterEnvironment, Settings, SimulatedNode
 from kvraft_chaos.simulation.scheduler import Scheduler
@@ -92,6 +93,7 @@ class World:
             seed,
             self._trace,
             AppliedLog(self.invariants.report, lambda: self.scheduler.now, self.invariants.order),
+            Load(Chance(seed, "load")),
         )
         for name in self.names:
             self.nodes[name] = SimulatedNode(name, self.shared)

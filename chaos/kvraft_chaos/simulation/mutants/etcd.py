@@ -127,15 +127,14 @@ def ignore_lease_detaches_the_key() -> Patch:
 
 
 def _steps_changed(change: Callable[[Step], Step]) -> Patch:
-    steps = etcd_reads.steps
-    return replaced(etcd_reads, "steps", lambda *reply: map(change, steps(*reply)))
+    return replaced(etcd_reads, "Step", lambda *fields: change(Step(*fields)))
 
 
 def _before_all_writes(step: Step) -> Step:
     return step._replace(moment=HistoryPoint(step.moment.revision))
 
 
-@mutant(COMMANDS, "wrong-range")
+@mutant(COMMANDS, "wrong-answer")
 def range_misses_earlier_writes() -> Patch:
     """Bug: a range in a transaction does not see the transaction's earlier writes."""
     return _steps_changed(
@@ -143,7 +142,7 @@ def range_misses_earlier_writes() -> Patch:
     )
 
 
-@mutant(COMMANDS, "wrong-range")
+@mutant(COMMANDS, "wrong-answer")
 def range_ignores_its_revision() -> Patch:
     """Bug: a range in a transaction reads the present instead of the requested revision."""
 
@@ -154,7 +153,7 @@ def range_ignores_its_revision() -> Patch:
     return _steps_changed(at_present)
 
 
-@mutant(COMMANDS, "wrong-count")
+@mutant(COMMANDS, "wrong-answer")
 def count_of_the_present() -> Patch:
     """Bug: a range at an earlier moment reports the present number of keys."""
     undo = RangeRead._undo  # noqa: SLF001 - the bug is injected here
@@ -166,7 +165,7 @@ def count_of_the_present() -> Patch:
     return replaced(RangeRead, "_undo", uncounted)
 
 
-@mutant(COMMANDS, "wrong-previous")
+@mutant(COMMANDS, "wrong-answer")
 def previous_value_of_the_first_write() -> Patch:
     """Bug: each write of a transaction returns the previous value of the first write's key."""
     return _steps_changed(

@@ -1,6 +1,12 @@
-"""Scripted tests of the commands of etcd's API, and of the retries that nodes make for them."""
+"""Scripted tests of etcd's API: commands, retries, long ranges, watch streams and lock queues."""
 
-from kvraft.core.commands import LeaseRevoke, Mutation, Outcome, Reason
+import asyncio
+from collections.abc import Coroutine
+from dataclasses import replace
+from typing import Any, Self, TypeVar
+
+from kvraft.api.etcd.services import EtcdServices
+from kvraft.core.commands import LeaseRevoke, Mutation
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import (
     Compact,
@@ -11,16 +17,31 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.results import EtcdResult
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft_chaos.simulation.etcd_frontend import ETCD_SINCE, EtcdFrontend
-from kvraft_chaos.simulation.etcd_traffic import YEAR_MS
+from kvraft.etcd.watch_pb2 import WatchCreateRequest
+from kvraft.replica.limits import ReplicaLimits
+from kvraft_chaos.simulation.application import Bounds
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.etcd.calls import MAYBE_APPLIED, EtcdClient, Failed, Route
+from kvraft_chaos.simulation.etcd.checks import EtcdChecks
+from kvraft_chaos.simulation.etcd.messages import request_of
+from kvraft_chaos.simulation.etcd.queues import Queue
+from kvraft_chaos.simulation.etcd.sessions import Session
+from kvraft_chaos.simulation.etcd.traffic import YEAR_MS
+from kvraft_chaos.simulation.etcd.watches import WatchClient
+from kvraft_chaos.simulation.etcd.workload import LIMITS
 from kvraft_chaos.simulation.model_watch import ModelWatch
+from kvraft_chaos.simulation.rolling_upgrade import ETCD_SINCE
+from kvraft_chaos.simulation.rpc import Grpc
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
 from kvraft_chaos.simulation.schedules.clients import DEADLINE, REPLICA, machine, restarted
+from kvraft_chaos.simulation.workload import KEYS
 from kvraft_chaos.simulation.world import World
 
+T = TypeVar("T")
+
+CLIENT = "c1"
+SHORT_SLICES = replace(REPLICA, bounds=Bounds(replica=ReplicaLimits(watch_slice_revisions=1)))
 LARGE_VALUE_BYTES = 3 << 19
 EVERYTHING = EtcdRange(b"\0", b"\0")
 PUT = EtcdPut(b"k", b"v")
@@ -56,101 +77,203 @@ AFTER_RESTART: tuple[Mutation, ...] = (
 
 
 class Store:
-    """A cluster led by A, whose log and replies are compared with the reference model."""
+    """A cluster led by A, and one client whose responses are compared with the reference model."""
 
     def __init__(self, world: World, version: int = NEWEST_VERSION) -> None:
-        self._world = world
-        watch = ModelWatch(world.shared.applied_log)
-        world.shared.applied_log.listeners.append(watch.on_applied)
-        self._frontend = EtcdFrontend(world.shared, watch.model)
-        self.model = watch.model
+        self._world, applied_log = world, world.shared.applied_log
+        watch = ModelWatch(applied_log)
+        applied_log.listeners.append(watch.on_applied)
+        self.model, self.checks = watch.model, EtcdChecks(world.shared, watch.model)
+        self.queue = Queue(self.checks, applied_log)
+        world.front.add_client(CLIENT)
+        self._network = Grpc(
+            world.scheduler, world.front, world.nodes, etcd=EtcdServices, limits=LIMITS
+        )
+        self.client = EtcdClient(CLIENT, self._network, Chance(world.shared.seed, CLIENT))
         world["C"].command_version = version
         world.boot("A")
         self.await_version(version)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.client.loop.end()
+        self._network.close()
 
     def await_version(self, version: int) -> None:
         """Wait until all nodes use a cluster version."""
         world = self._world
         world.until(lambda: {machine(world, name).version for name in world.names} == {version})
 
-    def begin(self, mutation: Mutation, seconds: float = DEADLINE) -> list[Answer | RequestFailure]:
-        """Submit a mutation to B. Return a list that receives the outcome."""
-        node = self._world["B"]
-        told: list[Answer | RequestFailure] = []
-        deadline = node.local_time() + seconds
-        node.post(lambda: self._frontend.write(node, mutation, deadline, told.append))
-        return told
+    def result(self, task: "asyncio.Task[T]") -> T:
+        self._world.until(task.done, 20.0)
+        result: T = task.result()
+        return result
 
-    def write(self, mutation: Mutation) -> Answer | RequestFailure:
-        """Submit a mutation to B, and wait for the outcome."""
-        told = self.begin(mutation)
-        self._world.until(lambda: told)
-        return told[0]
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return self.result(self.client.begin(work))
+
+    def begin(self, mutation: Mutation, seconds: float = DEADLINE) -> "asyncio.Task[Any]":
+        """Send a mutation to B."""
+        return self.client.begin(self.checks.run(self.client, Route("B", seconds), mutation))
+
+    def write(self, mutation: Mutation) -> Any:
+        """Send a mutation to B, and return the response or `Failed`."""
+        return self.result(self.begin(mutation))
 
     def write_all(self, mutations: tuple[Mutation, ...]) -> bool:
-        """Run mutations in order, and wait for their reads. Return whether all checks passed."""
-        world = self._world
+        """Run mutations in order. Return whether all checks passed."""
         for mutation in mutations:
-            assert isinstance(self.write(mutation), Answer)
-            if world.invariants.violations:
+            self._world.until((writing := self.begin(mutation)).done)
+            if self._world.invariants.violations:
                 return False
-        world.until(lambda: not self._frontend.unfinished)
-        return not world.invariants.violations
+            response = writing.result()
+            assert not (isinstance(response, Failed) and response.is_temporary), response
+        return True
 
-    def lose_the_answer(self, seconds: float) -> list[Answer | RequestFailure]:
+    def lose_the_answer(self, seconds: float) -> "asyncio.Task[Any]":
         """Let A apply a write from B, and then kill A before B has heard of the write again."""
         world = self._world
         self.write(EtcdPut(b"opens the session", b""))
         world.network.cut("A", "B")
-        told = self.begin(PUT, seconds)
+        writing = self.begin(PUT, seconds)
         world.until(lambda: PUT.key in self.model.entries)
         world.crash("A")
         world.reset("A", "B")
-        return told
+        return writing
+
+    def session(self) -> Session:
+        lease = self.write(EtcdLeaseGrant(60_000))
+        return Session(self.client, self.checks, lease.ID, lease.TTL)
+
+    def join(self, session: Session, route: Route) -> "asyncio.Task[bool]":
+        """Call `Lock`, and wait until the session's key is written."""
+        revision = self.model.revision
+        locking = self.client.begin(self.queue.lock(session, route))
+        self._world.until(lambda: self.model.revision > revision)
+        self._world.run(0.2)
+        return locking
 
 
-def _is_applied(outcome: Answer | RequestFailure) -> bool:
-    return isinstance(outcome, Answer) and isinstance(outcome.result, EtcdResult)
+# -- Commands and retries
 
 
 @schedule(settings=REPLICA)
 def etcd_commands_and_replies_match_the_model(world: World) -> Findings:
     """All nodes restart from snapshots between the two lists of commands."""
-    store = Store(world)
-    if store.write_all(BEFORE_RESTART):
-        restarted(world)
-        store.write_all(AFTER_RESTART)
+    with Store(world) as store:
+        if store.write_all(BEFORE_RESTART):
+            restarted(world)
+            store.write_all(AFTER_RESTART)
     return set()
 
 
 @schedule(settings=REPLICA)
 def etcd_commands_wait_for_the_upgrade(world: World) -> Findings:
     """After the upgrade, a follower also accepts a value as large as etcd's limit."""
-    store = Store(world, ETCD_SINCE - 1)
-    early = store.write(PUT)
-    if not isinstance(early, RequestFailure) or early.reason is not Reason.UPGRADE_PENDING:
-        return {"not-refused"}
-    world.crash("C")
-    world["C"].command_version = NEWEST_VERSION
-    world.restart("C")
-    store.await_version(NEWEST_VERSION)
-    large = store.write(EtcdPut(b"large", bytes(LARGE_VALUE_BYTES)))
-    return findings(large_value_refused=not _is_applied(large))
+    with Store(world, ETCD_SINCE - 1) as store:
+        early = store.write(PUT)
+        if not isinstance(early, Failed) or early.is_unknown:
+            return {"not-refused"}
+        world.crash("C")
+        world["C"].command_version = NEWEST_VERSION
+        world.restart("C")
+        store.await_version(NEWEST_VERSION)
+        large = store.write(EtcdPut(b"large", bytes(LARGE_VALUE_BYTES)))
+    return findings(large_value_refused=isinstance(large, Failed))
 
 
 @schedule(settings=REPLICA)
 def an_etcd_write_outlives_its_leader(world: World) -> Findings:
     """B must learn the result from the next leader."""
-    told = Store(world).lose_the_answer(DEADLINE)
-    world.until(lambda: told)
-    return findings(failover_noticed=not _is_applied(told[0]))
+    with Store(world) as store:
+        response = store.result(store.lose_the_answer(DEADLINE))
+    return findings(failover_noticed=isinstance(response, Failed))
 
 
 @schedule(settings=REPLICA)
 def an_etcd_write_without_a_result_stays_unknown(world: World) -> Findings:
     """No leader follows, so all of B's later attempts are rejected before they are proposed."""
-    told = Store(world).lose_the_answer(1.0)
-    world.crash("C")
-    world.until(lambda: told)
-    is_unknown = isinstance(told[0], RequestFailure) and told[0].outcome is Outcome.UNKNOWN
-    return findings(not_unknown=not is_unknown)
+    with Store(world) as store:
+        writing = store.lose_the_answer(1.0)
+        world.crash("C")
+        return findings(not_unknown=store.result(writing) != MAYBE_APPLIED)
+
+
+# -- Long ranges and watch streams, on nodes that pause wherever they can
+
+
+@schedule(settings=REPLICA)
+def a_long_etcd_range_shows_one_revision(world: World) -> Findings:
+    """The leader keeps rewriting the last key, while B builds responses in slices."""
+    with Store(world) as store:
+        client, checks, route = store.client, store.checks, Route("B", 20.0)
+        store.write(EtcdTxn((), tuple(EtcdPut(key, b"") for key in KEYS)))
+
+        def keep_writing() -> None:
+            world.write("A", key=KEYS[-1].decode())
+            world.scheduler.after(0.02, keep_writing)
+
+        world.shared.load.fraction = 1.0
+        keep_writing()
+        store.run(checks.run(client, route, EVERYTHING))
+        store.run(checks.stream_range(client, route, EVERYTHING, request_of(EVERYTHING)))
+    return findings(not_read=world.shared.counters.get("etcd_reads") != 2)
+
+
+@schedule(settings=SHORT_SLICES)
+def etcd_progress_reports_follow_the_events(world: World) -> Findings:
+    """A client asks for progress while its watch reads past events, and then loses its stream."""
+    with Store(world) as store:
+        store.write_all(tuple(EtcdPut(key, b"") for key in KEYS))
+        world.shared.load.fraction = 1.0
+        watching, counters = WatchClient(store.client, store.checks), world.shared.counters
+        watching.create(WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=2))
+        store.client.begin(watching.run("B"))
+        world.until(lambda: counters.get("etcd_watch_events"))
+        watching.request_progress()
+        world.until(lambda: counters.get("etcd_watch_progress"), 30.0)
+        watching.reconnect()
+        store.write(PUT)
+        world.until(lambda: not watching.missing())
+    return set()
+
+
+# -- Lock queues
+
+
+@schedule(settings=REPLICA)
+def etcd_waiters_get_the_lock_in_order(world: World) -> Findings:
+    """The first of three waiters gives up, and the leader fails before the holder releases."""
+    with Store(world) as store:
+        queue, route = store.queue, Route("B")
+        holder, leaver, second, third = (store.session() for _ in range(4))
+        store.result(store.join(holder, route))
+        leaving = store.join(leaver, route._replace(cancel_after=1.0))
+        waiting = store.join(second, Route("C")), store.join(third, route)
+        store.result(leaving)
+        world.run(0.5)
+        if len(queue.keys(store.model.revision)) != 3:
+            return {"key-left-behind"}
+        world.crash("A")
+        for releasing, locking in zip((holder, second), waiting, strict=True):
+            if not (store.run(queue.release(releasing, route)) and store.result(locking)):
+                return {"not-granted"}
+    return set()
+
+
+@schedule(settings=REPLICA)
+def a_cancelled_etcd_lock_call_spares_its_retry(world: World) -> Findings:
+    """B learns that a waiter has given up only after the waiter has asked again at C."""
+    with Store(world) as store:
+        holder, waiter = store.session(), store.session()
+        store.result(store.join(holder, Route("A")))
+        first = store.join(waiter, Route("B", cancel_after=0.5))
+        world.front.links[CLIENT, "B"].cut = True
+        store.result(first)
+        again = store.join(waiter, Route("C"))
+        world.front.heal()
+        world.run(0.5)
+        store.run(store.queue.release(holder, Route("A")))
+        return findings(place_lost=not store.result(again))
