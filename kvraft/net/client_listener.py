@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import math
 import socket
 import ssl
 import time
@@ -14,6 +13,7 @@ from typing import Final, NamedTuple, Protocol, cast
 from kvraft import platforms
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
+from kvraft.net.throttled_log import ThrottledLog
 from kvraft.net.tls import AcceptingContext, Certificates
 from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
 from kvraft.scheduler import Priority, Scheduler
@@ -30,8 +30,6 @@ for each client that is not reading, outside the node's memory budget.
 """
 REVIEW_S: Final = 5.0
 """Interval between checks of the certificates of connected clients."""
-LOG_S: Final = 60.0
-"""Minimum interval between two log messages of a listener that have the same cause."""
 
 
 class Retiring(Protocol):
@@ -133,7 +131,7 @@ class ClientListener:
         self._sockets: set[_Socket] = set()
         self._attaching: set[asyncio.Task[None]] = set()
         self._verified: dict[_Socket, _Verified] = {}
-        self._logged_at: dict[str, float] = {}
+        self._log = ThrottledLog()
         self.refusals = 0
         """Number of connections that were closed at once because the limit was reached."""
 
@@ -193,7 +191,7 @@ class ClientListener:
         if not self._has_room(sock):
             sock.close()
             self.refusals += 1
-            self._warn(
+            self._log.warn(
                 "limit",
                 f"cannot accept connections for {self._use}: the limit of {self._limit} "
                 f"connections is reached ({self.refusals} refused since the node started); close "
@@ -273,7 +271,7 @@ class ClientListener:
             cast("Retiring", protocol).retire()
 
     def _failed(self, error: OSError) -> None:
-        self._warn("accept", f"cannot accept connections for {self._use}: {error.strerror}")
+        self._log.warn("accept", f"cannot accept connections for {self._use}: {error.strerror}")
 
     def _handshake_failed(self, host: str, error: ssl.SSLError) -> None:
         why = str(error.reason)
@@ -281,9 +279,4 @@ class ClientListener:
             why += f" ({error.verify_message})"
         elif error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
             why += " (the client does not seem to use TLS)"
-        self._warn(why, f"TLS handshake with {host} failed on the port for {self._use}: {why}")
-
-    def _warn(self, cause: str, text: str) -> None:
-        if (now := time.monotonic()) - self._logged_at.get(cause, -math.inf) >= LOG_S:
-            self._logged_at[cause] = now
-            logger.warning("%s", text)
+        self._log.warn(why, f"TLS handshake with {host} failed on the port for {self._use}: {why}")

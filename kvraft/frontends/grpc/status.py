@@ -19,6 +19,7 @@ ENDS_INSIDE_MESSAGE: Final = Status(StatusCode.INTERNAL, "the last request messa
 UNEXPECTED_COMPRESSION: Final = Status(
     StatusCode.INTERNAL, "a message is compressed, but the call has no grpc-encoding"
 )
+INVALID_GZIP: Final = Status(StatusCode.INTERNAL, "a compressed message is not valid gzip")
 NOT_GRPC: Final = Status(
     StatusCode.INVALID_ARGUMENT,
     "HTTP/2 on this port serves only gRPC; use HTTP/1.1 for the HTTP API",
@@ -28,6 +29,12 @@ NOT_GRPC: Final = Status(
 def unexpected(error: Exception) -> Status:
     """Return the status for a bug in a handler."""
     return Status(StatusCode.UNKNOWN, f"Unexpected {type(error)}: {str(error)[:SHOWN_CHARACTERS]}")
+
+
+def too_large_unpacked(limit: int) -> Status:
+    """Return the status for a message that is too large once unpacked, with grpc-go's text."""
+    text = f"grpc: received message after decompression larger than max {limit}"
+    return Status(StatusCode.RESOURCE_EXHAUSTED, text)
 
 
 def compression_disabled(algorithm: str) -> Status:

@@ -26,9 +26,7 @@ from kvraft.frontends.grpc.status import (
     DEADLINE_EXCEEDED,
     METHOD_NOT_FOUND,
     NO_MESSAGE,
-    NOT_GRPC,
     TOO_MANY_CALLS,
-    compression_disabled,
     unexpected,
 )
 from kvraft.frontends.metadata import (
@@ -115,11 +113,16 @@ class Router:
         streams = max(self.open_streams - self._strangers.calls.used, 0)
         return {"grpc_calls": (streams, self._unreserved_streams)}
 
-    def route(self, stream: Stream, headers: Headers, caller: Client, received_at: float) -> None:
-        """Give a new stream its call, or end the stream with an error."""
-        fields = dict(headers)
-        if (refusal := _unreadable(fields)) is not None:
-            stream.end(refusal)
+    def route(
+        self,
+        stream: Stream,
+        headers: Headers,
+        fields: dict[bytes, bytes],
+        caller: Client,
+        received_at: float,
+    ) -> None:
+        """Give a new gRPC stream its call, or end the stream with an error."""
+        if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
             return
         if (timeout := fields.get(b"grpc-timeout")) is not None:
             digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
@@ -180,16 +183,11 @@ def _keep_metadata(stream: Stream, headers: Headers, keys: set[bytes]) -> None:
         stream.retain(size)
 
 
-def _unreadable(fields: dict[bytes, bytes]) -> Status | None:
-    """Return the error for a request whose body is not a sequence of plain gRPC messages."""
+def is_grpc(fields: dict[bytes, bytes]) -> bool:
     # Browsers can send other content types to any site without asking for permission.
     kind = fields.get(b"content-type", b"")
-    is_grpc = kind == _GRPC or kind.startswith((_GRPC + b"+", _GRPC + b";"))
-    if not is_grpc or fields.get(b":method") != b"POST":
-        return NOT_GRPC
-    if (encoding := fields.get(b"grpc-encoding", b"identity")) != b"identity":
-        return compression_disabled(encoding.decode("latin-1"))
-    return None
+    has_type = kind == _GRPC or kind.startswith((_GRPC + b"+", _GRPC + b";"))
+    return has_type and fields.get(b":method") == b"POST"
 
 
 class _Call:

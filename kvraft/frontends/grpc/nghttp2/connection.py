@@ -6,12 +6,13 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from kvraft import platforms
-from kvraft.frontends.grpc.nghttp2.calls import Client, Router
+from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
-from kvraft.frontends.grpc.status import TOO_MANY_CALLS
+from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
+from kvraft.net.throttled_log import ThrottledLog
 from kvraft.scheduler import Priority
 
 SLICE_BYTES: Final = 8 << 10
@@ -52,6 +53,7 @@ class Shared(NamedTuple):
     flusher: Flusher
     connections: set["Connection"]
     buffer: memoryview
+    log: ThrottledLog
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -77,6 +79,7 @@ class Connection(asyncio.BufferedProtocol):
         "_is_refusing",
         "_last_stream_id",
         "_limits",
+        "_log",
         "_loop",
         "_pinged_at",
         "_postponed",
@@ -100,7 +103,7 @@ class Connection(asyncio.BufferedProtocol):
     )
 
     def __init__(self, shared: Shared) -> None:
-        self._router, self._flusher, self._connections, self._buffer = shared
+        self._router, self._flusher, self._connections, self._buffer, self._log = shared
         services, self._loop = self._router.services, self._router.loop
         self._scheduler, self._limits = self._router.scheduler, services.limits
         self.engine, self.budget = Engine(self._limits), services.buffers
@@ -234,9 +237,12 @@ class Connection(asyncio.BufferedProtocol):
         if len(self._streams) > FAIR_SHARE_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
+            return
+        self._router.open_streams += 1
+        if is_grpc(fields := dict(headers)):
+            self._router.route(stream, headers, fields, self._caller, self._heard_at)
         else:
-            self._router.open_streams += 1
-            self._router.route(stream, headers, self._caller, self._heard_at)
+            stream.end(NOT_GRPC)
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
@@ -285,6 +291,23 @@ class Connection(asyncio.BufferedProtocol):
 
     def on_failed(self) -> None:
         self.abort()
+
+    def on_violation(self, stream_id: int, error: str) -> None:
+        if not self._is_established or self._is_closed or self._is_refusing:
+            return  # a port scan, or the end of the connection
+        if not stream_id:
+            text = f"closed the HTTP/2 connection from {self._caller.address}: {error}"
+            self._log.warn("connection", text)
+        elif stream_id in self._streams:
+            self._log_reset(stream_id, error, f"{error}, because its frames violate HTTP/2")
+        else:
+            why = "because its headers are invalid, or the connection has too many streams"
+            self._log_reset(stream_id, error, f"{error}, {why}")
+
+    def _log_reset(self, stream_id: int, cause: str, reason: str) -> None:
+        self._log.warn(
+            cause, f"reset HTTP/2 stream {stream_id} from {self._caller.address}: {reason}"
+        )
 
     # -- Output
 
@@ -409,15 +432,20 @@ class Connection(asyncio.BufferedProtocol):
                 self._half_open.discard(stream)
                 self.engine.reset(stream.id, NO_ERROR)
 
+    def reset(self, stream: Stream, reason: str) -> None:
+        """Abandon a stream's response. `reason` is one of a few texts for the log."""
+        self._log_reset(stream.id, reason, reason)
+        self.engine.reset(stream.id, stream.rules.reset_code)
+        self.flush_soon()
+
     def discard_output(self, stream: Stream) -> None:
         """Reset a stream. The engine frees the stream's data only when the reset is sent."""
         if self._is_full:
             self.abort()
         elif not self._is_closed:
-            self.engine.reset(stream.id, stream.rules.reset_code)
+            self.reset(stream, "the client has stalled, and the node needs the memory")
             self.engine.send(self._transport.write, self)
             self._charge()
-            self.flush_soon()
 
     def _enforce_budget(self) -> None:
         if self._is_full or self._postponed or self._is_charged:

@@ -21,6 +21,7 @@ from ngh2 import (
 )
 
 from kvraft.api.common.limits import ServiceLimits
+from kvraft.frontends.grpc.nghttp2.header_repair import HeaderRepair
 
 Headers = Sequence[tuple[bytes, bytes]]
 
@@ -30,6 +31,8 @@ CANCEL: Final[int] = ErrorCode.CANCEL
 but not after ENHANCE_YOUR_CALM, which gRPC reports as RESOURCE_EXHAUSTED without details.
 """
 INTERNAL_ERROR: Final[int] = ErrorCode.INTERNAL_ERROR
+_OWN_CODES: Final = frozenset((NO_ERROR, CANCEL, INTERNAL_ERROR))
+"""The codes with which the node itself resets streams."""
 
 CONNECTION_WINDOW = (1 << 31) - 1
 """The largest possible window. The binding acknowledges the windows of a stream and its connection
@@ -69,11 +72,14 @@ class Events(Protocol):
     def on_failed(self) -> None:
         """The client is not speaking HTTP/2 or has exceeded a limit. The engine is unusable."""
 
+    def on_violation(self, stream_id: int, error: str) -> None:
+        """The engine has reset a stream with this error. The ID 0 means the connection."""
+
 
 class Engine:
     """The server side of an HTTP/2 connection, without I/O."""
 
-    __slots__ = ("_session", "unsent")
+    __slots__ = ("_repair", "_reset_by_client", "_session", "unsent")
 
     def __init__(self, limits: ServiceLimits) -> None:
         configuration = ngh2.Configuration(
@@ -82,6 +88,9 @@ class Engine:
             max_inbound_header_list_size=limits.header_bytes,
             max_inbound_header_count=HEADER_FIELDS,
         )
+        self._reset_by_client = 0
+        """The last stream that the client has reset. The report of its end follows at once."""
+        self._repair = HeaderRepair(limits.header_bytes)
         self._session = session = ngh2.Connection(ngh2.Role.SERVER, configuration)
         session.initiate_connection(
             {
@@ -100,8 +109,9 @@ class Engine:
     def receive(self, data: bytes | memoryview, events: Events) -> None:
         """Parse bytes from the client, and report their events."""
         try:
-            self._session.receive_data(data)
-        except (NGH2Error, ValueError):
+            self._session.receive_data(self._repair.filter(data))
+        except (NGH2Error, ValueError) as error:
+            events.on_violation(0, str(error))
             events.on_failed()
         else:
             self._report(events)
@@ -139,11 +149,33 @@ class Engine:
                 if event.end_stream:
                     events.on_request_end(event.stream_id)
             elif kind is StreamClosed:
+                if event.error_code not in _OWN_CODES:
+                    self._report_reset(event, events)
                 events.on_stream_closed(event.stream_id)
             elif kind is PingReceived:
                 events.on_ping()
             elif kind is not WindowUpdated:
-                _report_other(event, events)
+                self._report_other(event, events)
+
+    def _report_reset(self, event: StreamClosed, events: Events) -> None:
+        if event.stream_id != self._reset_by_client:
+            events.on_violation(event.stream_id, _name_of(event.error_code))
+
+    def _report_other(self, event: ngh2.Event, events: Events) -> None:
+        match event:
+            case ngh2.PingAcknowledged():
+                events.on_pong(event.opaque_data)
+            case ngh2.SettingsReceived():
+                events.on_settings()
+            case ngh2.TrailersReceived() | ngh2.ResponseReceived():
+                events.on_request_end(event.stream_id)
+            case ngh2.StreamReset():
+                self._reset_by_client = event.stream_id
+            case ngh2.ConnectionClosed():
+                if event.error_code != NO_ERROR:
+                    detail = event.debug_data.decode("ascii", "replace")
+                    events.on_violation(0, f"{_name_of(event.error_code)} {detail}".strip())
+                events.on_finished()
 
     # -- Streams. The frequent operations avoid `suppress`, which costs more than they do.
 
@@ -240,13 +272,5 @@ class Engine:
             return False
 
 
-def _report_other(event: ngh2.Event, events: Events) -> None:
-    match event:
-        case ngh2.PingAcknowledged():
-            events.on_pong(event.opaque_data)
-        case ngh2.SettingsReceived():
-            events.on_settings()
-        case ngh2.TrailersReceived() | ngh2.ResponseReceived():
-            events.on_request_end(event.stream_id)
-        case ngh2.ConnectionClosed():
-            events.on_finished()
+def _name_of(code: int) -> str:
+    return next((each.name for each in ErrorCode if each == code), f"error {code}")

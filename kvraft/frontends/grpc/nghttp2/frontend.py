@@ -7,6 +7,7 @@ from kvraft.api.services import Services
 from kvraft.frontends.grpc.nghttp2.calls import Router
 from kvraft.frontends.grpc.nghttp2.connection import Connection, Shared
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
+from kvraft.net.throttled_log import ThrottledLog
 from kvraft.scheduler import Job, Priority
 
 RECEIVE_BYTES: Final = 256 << 10
@@ -24,7 +25,9 @@ class Nghttp2Frontend:
         self._router = Router(services)
         self._connections: set[Connection] = set()
         buffer = memoryview(bytearray(RECEIVE_BYTES))
-        self._shared = Shared(self._router, Flusher(scheduler), self._connections, buffer)
+        self._shared = Shared(
+            self._router, Flusher(scheduler), self._connections, buffer, ThrottledLog()
+        )
         self._check_s = min(CHECK_S, services.limits.keepalive_ms / 4_000)
         self._checking = Job(scheduler, Priority.BACKGROUND, self._check)
         self._unchecked: list[Connection] = []

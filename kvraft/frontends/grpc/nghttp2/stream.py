@@ -1,6 +1,7 @@
 """One gRPC call on an HTTP/2 stream: message framing, flow control and the final status."""
 
 import asyncio
+import zlib
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from struct import Struct
@@ -16,8 +17,11 @@ from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
     ENDS_INSIDE_MESSAGE,
+    INVALID_GZIP,
     NOT_GRPC,
     UNEXPECTED_COMPRESSION,
+    compression_disabled,
+    too_large_unpacked,
 )
 from kvraft.frontends.metadata import Metadata
 
@@ -28,9 +32,10 @@ STREAM_BYTES: Final = 2 << 10
 
 _PREFIX: Final = Struct(">BI")
 """The compression flag and the length that precede each gRPC message."""
+_GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _OPENING: Final = ((b":status", b"200"), _CONTENT_TYPE)
-_ACCEPTED_ENCODINGS: Final = (b"grpc-accept-encoding", b"identity")
+_ACCEPTED_ENCODINGS: Final = (b"grpc-accept-encoding", b"identity,gzip")
 _OK: Final = ((b"grpc-status", b"0"),)
 _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
@@ -89,6 +94,8 @@ class Link(Protocol):
 
     def reset_after_status(self, stream: "Stream") -> None: ...
 
+    def reset(self, stream: "Stream", reason: str) -> None: ...
+
     def discard_output(self, stream: "Stream") -> None: ...
 
 
@@ -108,6 +115,7 @@ class Stream:
         "has_ended",
         "has_headers",
         "id",
+        "is_gzip",
         "is_large",
         "is_request_complete",
         "is_unary",
@@ -129,7 +137,7 @@ class Stream:
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
         self.unsent = self._largest = self.retained = self._unacknowledged = 0
-        self.is_unary = self.has_headers = self.has_ended = False
+        self.is_unary = self.is_gzip = self.has_headers = self.has_ended = False
         self.is_large = False
         """Whether the call has a large response, behind which the other calls must not wait."""
         self._is_paused = self.is_request_complete = False
@@ -137,6 +145,13 @@ class Stream:
         self._room: asyncio.Future[None] | None = None
 
     # -- The request
+
+    def accept_encoding(self, encoding: bytes) -> bool:
+        """Return whether the request's messages can be unpacked, and otherwise end the call."""
+        self.is_gzip = encoding == b"gzip"
+        if not self.is_gzip and encoding != b"identity":
+            self.end(compression_disabled(encoding.decode("latin-1")))
+        return not self.has_ended
 
     def receive(self, data: bytes) -> None:
         """Split the payload of a DATA frame into messages."""
@@ -159,7 +174,7 @@ class Stream:
         partial += data
         while len(partial) >= 5 and (call := self.call) is not None:
             is_compressed, size = _PREFIX.unpack_from(partial)
-            if is_compressed:
+            if is_compressed > self.is_gzip:
                 self.end(UNEXPECTED_COMPRESSION)
             elif size > self.rules.sizes.receive_bytes:
                 self.end(self.rules.sizes.request_status(size))
@@ -168,10 +183,30 @@ class Stream:
             else:
                 message = bytes(memoryview(partial)[5 : 5 + size])
                 del partial[: 5 + size]
-                call.on_message(message)
+                if is_compressed:
+                    self._unpack(call, message)
+                else:
+                    call.on_message(message)
         if not partial:
             self._partial = None
         self._record()
+
+    def _unpack(self, call: Call, packed: bytes) -> None:
+        """Pass on a message in the gzip format. Unpacking stops at the size limit."""
+        limit, unpacker = self.rules.sizes.receive_bytes, zlib.decompressobj(_GZIP_FORMAT)
+        try:
+            message = unpacker.decompress(packed, limit + 1)
+        except zlib.error:
+            self.end(INVALID_GZIP)
+            return
+        if self.reservation is not None:
+            self.reservation.add(len(message))
+        if len(message) > limit:
+            self.end(too_large_unpacked(limit))
+        elif not unpacker.eof or unpacker.unused_data:
+            self.end(INVALID_GZIP)
+        else:
+            call.on_message(message)
 
     def receive_end(self) -> None:
         self.is_request_complete = True
@@ -314,11 +349,14 @@ class Stream:
     def interrupt(self, status: Status) -> None:
         """End the call with a status, or with a reset if the status would have to wait."""
         if self.is_blocked():
-            self._link.engine.reset(self.id, self.rules.reset_code)
-            self._link.flush_soon()
-            self._stop_call()
+            self.reset(f"the client is not reading, and the call ends with {status.code.name}")
         else:
             self.end(status)
+
+    def reset(self, reason: str) -> None:
+        """End the call without a status, and log the reason."""
+        self._link.reset(self, reason)
+        self._stop_call()
 
     def evict(self) -> None:
         if self.call is None or self.is_blocked():

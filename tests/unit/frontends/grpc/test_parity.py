@@ -233,8 +233,9 @@ async def test_an_oversized_response(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("path", KINDS)
-@pytest.mark.parametrize("compression", list(grpc.Compression))
+@pytest.mark.parametrize("compression", [grpc.Compression.NoCompression, grpc.Compression.Deflate])
 async def test_compression(pair: Pair, path: str, compression: grpc.Compression) -> None:
+    """Only the default server accepts gzip, because grpcio unpacks without a limit."""
     seen = await pair.same(path, valid(path), compression=compression)
     is_plain = compression is grpc.Compression.NoCompression
     assert seen.code is (StatusCode.OK if is_plain else StatusCode.UNIMPLEMENTED)

@@ -172,10 +172,10 @@ async def test_a_message_above_four_mebibytes_is_refused_by_grpc(wire: Wire) -> 
 
 
 @pytest.mark.asyncio
-async def test_a_compressed_message_is_refused_before_it_is_unpacked(wire: Wire) -> None:
+async def test_a_deflated_message_is_refused_before_it_is_unpacked(wire: Wire) -> None:
     request = kv_pb2.PutRequest(key=b"k", value=bytes(1 << 20))
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await wire.kv.Put(request, compression=grpc.Compression.Gzip)
+        await wire.kv.Put(request, compression=grpc.Compression.Deflate)
     assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
     assert wire.node.submitted == []
 
