@@ -27,6 +27,8 @@ class Health(NamedTuple):
 
     reachable: frozenset[str]
     current: frozenset[str]
+    alive: frozenset[str]
+    """Also the members that are later than usual, but not too late to sustain a quorum."""
 
 
 class FollowerHealth:
@@ -55,10 +57,16 @@ class FollowerHealth:
     def of(self, status: ConsensusStatus) -> Health:
         reachable = [peer for peer in status.peers if self._responds(peer)]
         current = [peer for peer in reachable if peer.match_index >= self._commits[0]]
+        alive = [peer for peer in status.peers if self._is_alive(peer)]
         return Health(
             frozenset((status.name, *(peer.name for peer in reachable))),
             frozenset((status.name, *(peer.name for peer in current))),
+            frozenset((status.name, *(peer.name for peer in alive))),
         )
+
+    def _is_alive(self, peer: PeerStatus) -> bool:
+        age_ms = peer.contact_age_ms
+        return peer.connected and age_ms is not None and age_ms <= self._contact_max_ms
 
     def _responds(self, peer: PeerStatus) -> bool:
         if not peer.connected or peer.contact_age_ms is None:

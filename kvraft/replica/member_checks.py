@@ -32,9 +32,13 @@ def address_in_use(wanted: Configure, addresses: Mapping[str, str]) -> str | Non
 
 
 def down_beside(present: Configure, name: str, health: Health) -> str:
-    """Return the unreachable voters if `name` is a reachable voter, and otherwise ""."""
+    """Return the other unreachable voters if `name` is a live voter, and otherwise "".
+
+    A member that is merely late counts on the safe side: as alive here, as down among the others.
+    """
     names = voters(present)
-    return ", ".join(sorted(names - health.reachable)) if name in names & health.reachable else ""
+    down = names - health.reachable - {name}
+    return ", ".join(sorted(down)) if name in names & health.alive else ""
 
 
 def paused(present: Configure, new: str, health: Health) -> Problem | None:

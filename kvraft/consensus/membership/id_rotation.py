@@ -70,7 +70,7 @@ class DiskIdRotation:
         if table.stored.disks.get(peer) == message.disk_id:
             table.replayed = table.stored.disks
             self._links.update_disk_ids()
-        elif counts:
+        elif counts and table.current.get(peer) != message.disk_id:  # else it is being registered
             table.note_next_id(peer, message.disk_id)
             self.start()
 

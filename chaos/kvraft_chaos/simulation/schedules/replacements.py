@@ -326,3 +326,15 @@ def a_fast_member_falls_silent_before_a_removal(world: World) -> Findings:
     cluster.remove("A", "B")
     world.run(DEAD_S)
     return findings(majority_lost=not serves(world))
+
+
+@schedule(size=6, settings=REAL)
+def a_late_member_is_replaced_while_another_is_dead(world: World) -> Findings:
+    """A member whose responses are a moment late is healthy, so its replacement needs --force."""
+    cluster = bootstrapped(world, "ABCDE")
+    world.crash("E")
+    cluster.join("F", "A")
+    world.run(DEAD_S)
+    _delay(world, "C", "A", 0.4)
+    world.run(0.35)
+    return findings(healthy_removed=_replace(cluster, "C", "F") is not Reason.MEMBER_SILENT)

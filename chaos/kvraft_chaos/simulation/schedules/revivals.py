@@ -158,3 +158,29 @@ def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
     world.until(lambda: world["A"].refused_by("B"))
     world["A"].post(world["A"].engine().confirm_move)
     return findings(does_not_serve=not serves(world))
+
+
+@schedule(size=5, settings=REAL)
+def a_revoked_member_returns_while_commits_stall(world: World) -> Findings:
+    """The member announces its new disk ID until that is committed, which must rotate no other."""
+    cluster = bootstrapped(world, "ABCDE")
+    world.crash("E")
+    _source_runs_again(cluster)
+    world.restart("C")
+    world.until(lambda: not cluster.disks["E"])
+    world.crash("C")
+    world.run(SETTLE_S)
+    rotated = cluster.disks["B"]
+    for name in "BCD":
+        world.network.links[name, "A"].delay = (0.3, 0.3)
+    world.restart("E")
+    world.until(lambda: world["E"].engine().hello().next_disk_id)
+    world.run(0.1)  # the followers have the new ID in their logs, but it is not committed
+    world.hold_timers("B", "D")
+    world["A"].pause()
+    world.run(1.2)
+    rotates = world["B"].engine().hello().next_disk_id or cluster.disks["B"] != rotated
+    world["A"].resume()
+    world.release_timers("B", "D")
+    world.until(lambda: cluster.disks["E"])
+    return findings(rotates=rotates)
