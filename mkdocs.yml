@@ -32,7 +32,7 @@ nav:
   - Guides:
       - Clients: [client.md, shell.md, conditions.md, locks.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
-      - Migration: [etcd.md, coming-from.md, moving.md]
+      - Migration: [etcd.md, moving-from-etcd.md, coming-from.md, moving.md]
       - Testing: [testing-your-program.md, chaos.md, drills.md]
       - Recipes:
           - recipes/README.md

@@ -1,7 +1,9 @@
 """Commands for operators: hash, transfer, bootstrap, resume, limits, upgrade."""
 
+import re
 from collections.abc import Sequence
 from enum import StrEnum
+from importlib.metadata import version
 from pathlib import Path
 from typing import Annotated
 
@@ -9,7 +11,8 @@ import typer
 
 from kvraft.cli.admin.dns_wait import bootstrap_after_dns
 from kvraft.cli.admin.offline import DataDir, read_directories
-from kvraft.cli.admin.status import require_answer, warn
+from kvraft.cli.admin.status import all_statuses, require_answer, warn
+from kvraft.cli.admin.voters import members_told
 from kvraft.cli.ui.arguments import names_in, path_of
 from kvraft.cli.ui.exit_status import asking, failure, tell
 from kvraft.cli.ui.options import Commands, Settings
@@ -236,25 +239,61 @@ def upgrade(
             help="hold: stay on the current version. go: release the hold.", metavar="[hold|go]"
         ),
     ] = None,
+    *,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check",
+            help="Exit with status 1 while a member is unreachable, or runs an older release than "
+            "another member or this command.",
+        ),
+    ] = False,
 ) -> None:
     """Show the cluster's data format version, or block (hold) or allow (go) its upgrade.
 
     Unless the upgrade is blocked, the cluster switches to a newer format within seconds once all
     nodes support that format. Until the switch, you can downgrade nodes to the older release.
     """
+    if check and step is not None:
+        raise typer.BadParameter(f"give either {step} or --check")
     with settings.client() as kv:
         if step is not None:
             kv.hold_upgrade(hold=step is Step.HOLD)
             text = "upgrade held" if step is Step.HOLD else "upgrade hold released"
             print_done(settings, text, {"held": step is Step.HOLD})
             return
-        nodes = settings.statuses(kv)
+        nodes = all_statuses(settings) if check else settings.statuses(kv)
     require_answer(nodes)
     versions = sorted({node.command_version for node in nodes if node.command_version})
     waits = list(dict.fromkeys(line for node in nodes for line in node.upgrade_waits_for))
+    problems = _upgrade_problems(nodes) if check else []
     if settings.as_json:
-        print_json({"versions": versions, "waits_for": waits})
-        return
-    typer.echo(f"version in use: {', '.join(map(str, versions)) or 'kvraft 0.1'}")
-    for line in waits:
-        typer.echo(f"upgrade pending: {printable(line.encode())}")
+        checked = {"problems": problems} if check else {}
+        print_json({"versions": versions, "waits_for": waits, **checked})
+    else:
+        typer.echo(f"version in use: {', '.join(map(str, versions)) or 'kvraft 0.1'}")
+        for line in waits:
+            typer.echo(f"upgrade pending: {printable(line.encode())}")
+    if problems:
+        raise failure(f"error: the upgrade is incomplete: {'; '.join(problems)}")
+
+
+def _upgrade_problems(nodes: Sequence[NodeStatus]) -> list[str]:
+    """Describe each member that does not respond, or does not run the newest release in sight."""
+    informed = members_told(nodes)
+    if informed is None:
+        return ["no node lists the members, so the nodes are outdated or belong to no cluster"]
+    members = (*informed.voters, *informed.learners)
+    releases = {it.name: it.version for it in nodes if it.cluster_id == informed.cluster_id}
+    newest = max(version("kvraft"), *releases.values(), key=_numbers)
+    return [
+        f"{name} runs {releases[name]}, not {newest}"
+        if name in releases
+        else f"{name} is unreachable"
+        for name in members
+        if name not in releases or _numbers(releases[name]) < _numbers(newest)
+    ]
+
+
+def _numbers(release: str) -> list[int]:
+    return [int(each) for each in re.findall(r"\d+", release)[:3]]

@@ -1,6 +1,7 @@
 """`kvraft status`: show the state and the warnings of each node in a cluster."""
 
 import re
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
@@ -8,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
+from kvraft.cli.admin.voters import members_told, voter_problem
 from kvraft.cli.ui.exit_status import CREDENTIAL_ADVICE, failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import output_width, print_json, print_table
@@ -15,6 +17,7 @@ from kvraft.cli.ui.reachability import absence_of
 from kvraft.cli.ui.table import width_of, widths_of
 from kvraft.formats.printable import printable
 from kvraft.problems import Code
+from kvraft_client.errors import Unavailable
 from kvraft_client.values import NodeStatus
 
 COLUMNS = (
@@ -24,6 +27,7 @@ COLUMNS = (
 """Columns of the status table, chosen to fit into 100 characters. `-o json` prints all fields."""
 LEFT_OUT = ("commit", "revision", "term", "keys")
 """Columns that are dropped, in this order, when the terminal is too narrow."""
+POLL_S = 0.5
 
 app = Commands()
 
@@ -40,6 +44,15 @@ def status(
             envvar="KVRAFT_STATUS_ALL",
         ),
     ] = False,
+    wait: Annotated[
+        float | None,
+        typer.Option(
+            help="First wait until all voters are up, connected and caught up, so that one of them "
+            "can be restarted. Implies --all.",
+            metavar="SECONDS",
+            min=0,
+        ),
+    ] = None,
 ) -> None:
     """Show each node's role, log position, free space and warnings.
 
@@ -48,11 +61,13 @@ def status(
     mode, and is left out while access control is off.
 
     `-o json` prints {"nodes": [...]}. Each of a node's `warnings` has a `code` for scripts; an
-    unreachable node has an `error` instead. Exit status 1 if no node responds.
+    unreachable node has an `error` instead. Exit status 1 if no node responds, or if --wait
+    expires.
     """
-    nodes = _statuses(settings)
-    if all_members and (others := _other_endpoints(settings, nodes)):
-        nodes += _statuses(replace(settings, endpoints=",".join(others)))
+    if wait is not None:
+        nodes, problem = _await_voters(settings, wait)
+    else:
+        nodes, problem = (all_statuses if all_members else _statuses)(settings), None
     if settings.as_json:
         print_json({"nodes": [node_json(node) for node in nodes]})
     else:
@@ -61,6 +76,31 @@ def status(
         warn(named_problems(nodes))
         _tell_upgrade(nodes)
     require_answer(nodes)
+    if problem is not None:
+        raise failure(f"error: timed out after {wait:g} s: {problem}")
+
+
+def _await_voters(settings: Settings, wait_s: float) -> tuple[list[NodeStatus], str | None]:
+    """Return the members' last statuses, and the problem that remains after `wait_s`, if any."""
+    end, settings = time.monotonic() + wait_s, replace(settings, fails_fast=False)
+    while True:
+        try:
+            nodes = all_statuses(settings)
+        except Unavailable:  # a node has stopped between two calls
+            nodes = _statuses(settings)
+        problem = voter_problem(nodes, lambda it: replace(settings, endpoints=it).client())
+        is_refused = all(node.access_denied for node in nodes)
+        if problem is None or is_refused or not time.monotonic() < end:
+            return nodes, problem
+        time.sleep(POLL_S)
+
+
+def all_statuses(settings: Settings) -> list[NodeStatus]:
+    """Return the statuses of the endpoints, and of the members that are not among them."""
+    nodes = _statuses(settings)
+    if others := _other_endpoints(settings, nodes):
+        nodes += _statuses(replace(settings, endpoints=",".join(others)))
+    return nodes
 
 
 def _statuses(settings: Settings) -> list[NodeStatus]:
@@ -86,14 +126,6 @@ def require_answer(nodes: Sequence[NodeStatus]) -> None:
             raise failure(f"error: {denied} ({CREDENTIAL_ADVICE})")
         absence = absence_of(",".join(node.endpoint for node in nodes))
         raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
-
-
-def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
-    """Return the node with the most recent member list, or None if no node has a list."""
-    knowing = (node for node in nodes if node.voters)
-    return max(
-        knowing, key=lambda node: (node.quorum_reachable, node.term, node.last_index), default=None
-    )
 
 
 def _tell_members(nodes: Iterable[NodeStatus]) -> None:

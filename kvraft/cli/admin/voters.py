@@ -1,0 +1,54 @@
+"""Decides whether a cluster can spare a node: the other voters must be up and connected."""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
+
+from kvraft_client.errors import KvraftError
+from kvraft_client.values import NodeStatus
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+READ_S = 2.0
+"""Time in which a voter that has caught up completes a linearizable read."""
+
+
+def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the node with the most recent member list, or None if no node has a list."""
+    knowing = (node for node in nodes if node.voters)
+    return max(
+        knowing, key=lambda node: (node.quorum_reachable, node.term, node.last_index), default=None
+    )
+
+
+def voter_problem(
+    nodes: Sequence[NodeStatus],
+    connect: Callable[[str], "AbstractContextManager[Client]"],
+    leaving: str = "",
+) -> str | None:
+    """Return why a voter other than `leaving` does not fully count yet, or None.
+
+    `nodes` are the statuses of all members, and `connect` opens a client for one endpoint. The
+    connections matter too, because a member can still dial a restarted peer's old address.
+    """
+    informed = members_told(nodes)
+    if informed is None:
+        return next((it.error for it in nodes if it.error), "no node knows the members")
+    voters = sorted(set(informed.voters) - {leaving})
+    up = {node.name: node for node in nodes if node.cluster_id == informed.cluster_id}
+    if down := [name for name in voters if name not in up]:
+        return f"these voters do not respond, or have no data: {', '.join(down)}"
+    for name in voters:
+        node = up[name]
+        if node.role == "rejoining" or not node.quorum_reachable:
+            return f"{name} is not part of a quorum"
+        connected = {name, *(peer.name for peer in node.peers if peer.connected)}
+        if missing := [each for each in voters if each not in connected]:
+            return f"{name} is not connected to {', '.join(missing)}"
+        try:
+            with connect(node.endpoint) as kv:
+                kv.limits(timeout=READ_S)  # a linearizable read that needs no grant
+        except KvraftError as error:
+            return f"{name} has not caught up: {error}"
+    return None
