@@ -1,7 +1,8 @@
 """KVService.Pipeline: multiplexes many calls on one gRPC stream, to save per-call overhead.
 
 Calls start in the order of arrival, except that the reads in one message start together, after the
-message's other calls. Replies that are ready at the same time are sent in one message.
+message's other calls or when the stream pauses. The executor runs each call. Replies that are ready
+at the same time are sent in one message.
 
 The number of unanswered calls per stream is limited, and a client that stops reading replies is
 disconnected. A lock request gets a reply at each state change, and is answered by the first.
@@ -354,8 +355,7 @@ class PipelineStream:
         else:
             if built is None:
                 del replies[-1]
-                if call.long is not None:
-                    self._followed[call_id], call.long.is_held_back = call, self._is_writing
+                self._followed[call_id] = call
                 return 0
             if built is not into:
                 into.MergeFromString(built.SerializeToString())
@@ -369,9 +369,6 @@ class PipelineStream:
         call.size = 0
         size: int = reply.ByteSize()
         return size
-
-    def _is_writing(self) -> bool:
-        return self._writer is not None
 
     def _count(self, call: _Call, now: float) -> None:
         """Record a call's latency at its first reply, and its outcome at its last reply."""

@@ -184,3 +184,32 @@ async def test_a_keepalive_stream_is_judged_once(
     await task
 
     assert (held, responses.qsize(), len(judged)) == (in_flight, 5, 1)
+
+
+async def test_a_busy_pipeline_still_completes_a_long_response(node):
+    """The stream is always in the middle of sending when the scheduler offers a slice."""
+    node.scheduler.should_yield = lambda: False
+    services = Services(node)
+    services.pipelines.begin["get"] = lambda _: as_read(long(services, 20))
+    answered, is_sending = set(), asyncio.Semaphore(0)
+
+    async def requests():
+        for call_id in range(2, 100):
+            calls = [kv_pb2.PipelineCall(id=call_id, put={"key": b"k"})]
+            if call_id == 3:
+                calls.append(kv_pb2.PipelineCall(id=1, get={}))
+            yield kv_pb2.PipelineRequest(calls=calls)
+            await is_sending.acquire()
+            if 1 in answered:
+                return
+        raise AssertionError("the long response made no progress")
+
+    async def send(response):
+        answered.update(each.id for each in response.replies)
+        is_sending.release()
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    await services.pipelines.serve(requests(), context(services), send)
+
+    assert 1 in answered
