@@ -54,6 +54,10 @@ SHARES: Final = {
     Priority.BACKGROUND: 0.05,
 }
 """Each class's fraction of the budget, which is also the longest slice of one step."""
+DEBT_SHARES: Final = 3.5
+"""A class repays at most this many shares. On a busy machine, most of a larger overrun is time in
+which the process was waiting for a CPU.
+"""
 BACKGROUND_REST: Final = 2.0
 """Background work rests for this multiple of the time that it has run. Otherwise a write would
 wait for it in each of the roughly ten iterations that the write needs.
@@ -278,8 +282,7 @@ class Scheduler:
 
     def _give_shares(self) -> None:
         for each in self._in_use[_ALWAYS_IN_USE:]:
-            # The limit on debt excuses a pause of the process.
-            each.left_s = each.share_s - min(max(-each.left_s, 0.0), self._budget_s)
+            each.left_s = each.share_s - min(max(-each.left_s, 0.0), DEBT_SHARES * each.share_s)
             if each.steps or each.tasks:
                 self._light.left_s -= each.share_s
             elif each.left_s == each.share_s:

@@ -68,7 +68,7 @@ def test_consensus_has_no_limit_and_starves_no_class() -> None:
 
 
 def test_a_class_repays_an_overrun_but_not_a_pause_of_the_process() -> None:
-    for step_s, iterations_per_step in (10 * MS, 5), (60.0, 11):
+    for step_s, iterations_per_step in (6 * MS, 3), (60.0, 4):
         loop = ManualLoop()
         endless(loop, Priority.BULK, step_s)
         for _ in range(110):

@@ -58,6 +58,11 @@ from kvraft.core.validation import at, name_refusal, not_within, range_refusal, 
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
+SHORT_PAGE: Final = 500
+"""A page with more entries is a long response. Encoding an entry takes a few microseconds."""
+STEP_ENTRIES: Final = 100
+"""Number of entries that one step of a long response encodes."""
+
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut
 _Update = kv_pb2.UpdateRequest | kv_pb2.OperationUpdate
 _Delete = kv_pb2.DeleteRequest | kv_pb2.OperationDelete
@@ -387,11 +392,24 @@ class KeyValueService:
         limit = page_limit(request.limit, limits.page_entries)
         keys_only, size = request.keys_only, limits.page_bytes
 
-        def write(response: kv_pb2.ListResponse, machine: StateMachine) -> None:
+        def write(response: kv_pb2.ListResponse, machine: StateMachine) -> LongResponse | None:
+            short = min(limit, SHORT_PAGE)
+            page = machine.page(*span, limit=short, max_bytes=size, keys_only=keys_only)
+            if page.more and len(page.entries) == short < limit:
+                return LongResponse(build_current, self.calls.limits)
             self._gateway.fill_read_header(response.header, machine, options)
-            page = machine.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
             _add_entries(response, page.entries)
             response.more = page.more
+            return None
+
+        def build_current(space: Workspace) -> Building:
+            space.expected_bytes = size
+            yield  # wait for a turn before reading the page, which holds memory
+            page = space.machine.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
+            response = kv_pb2.ListResponse(more=page.more)
+            self._gateway.fill_read_header(response.header, space.machine, options)
+            space.other_bytes = size
+            return (yield from _with_entries(response, page.entries))
 
         # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
         is_empty = span.end is not None and span.start >= span.end
@@ -404,9 +422,8 @@ class KeyValueService:
         def build(space: Workspace) -> Building:
             response = kv_pb2.ListResponse()
             yield from self._read_past(space, past, response.header)
-            _add_entries(response, past.entries)
             response.more = past.more
-            return response
+            return (yield from _with_entries(response, past.entries))
 
         return long_read(LongResponse(build, self.calls.limits), options, need)
 
@@ -470,3 +487,11 @@ def _add_entries(response: kv_pb2.ListResponse, entries: Iterable[KeyValue]) -> 
     add = response.entries.add
     for found in entries:
         fill_entry(add(), found)
+
+
+def _with_entries(response: kv_pb2.ListResponse, entries: Sequence[KeyValue]) -> Building:
+    for start in range(0, len(entries), STEP_ENTRIES):
+        if start:
+            yield
+        _add_entries(response, entries[start : start + STEP_ENTRIES])
+    return response
