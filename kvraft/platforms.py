@@ -236,6 +236,16 @@ def has_unacknowledged_data(sock: socket.socket) -> bool:
     return False
 
 
+def keep_alive(sock: socket.socket, idle_s: int, probes: int) -> None:
+    """Send a TCP keepalive after each `idle_s` seconds of silence, and give up after `probes`."""
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # as on macOS
+    with suppress(OSError):  # macOS rejects all options once the peer has reset the connection
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", idle_s), ("TCP_KEEPCNT", probes)):
+            if hasattr(socket, name):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
 def limit_unsent_data(sock: socket.socket, size: int) -> None:
     """Limit the unsent data in a socket's kernel buffer, if the system can do that."""
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):

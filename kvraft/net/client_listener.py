@@ -28,6 +28,10 @@ UNSENT_BYTES: Final = 256 << 10
 """Maximum amount of unsent data in a socket. Without this limit, the kernel would buffer megabytes
 for each client that is not reading, outside the node's memory budget.
 """
+KEEPALIVE_S, KEEPALIVE_PROBES = 30, 9
+"""TCP keepalives, as in etcd. They keep an idle HTTP watch open through a NAT gateway, and close it
+five minutes after its client has vanished.
+"""
 REVIEW_S: Final = 5.0
 """Interval between checks of the certificates of connected clients."""
 
@@ -199,6 +203,7 @@ class ClientListener:
             )
             return
         platforms.limit_unsent_data(sock, UNSENT_BYTES)
+        platforms.keep_alive(sock, KEEPALIVE_S, KEEPALIVE_PROBES)
         self._sockets.add(sock)
         task = asyncio.create_task(self._attach(sock))
         self._attaching.add(task)

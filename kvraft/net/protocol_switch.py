@@ -11,6 +11,8 @@ from typing import Final, cast
 
 from kvraft.net.tls_transport import LINGER_S, deliver
 
+ALPN: Final = ("h2", "http/1.1")
+"""The protocols in order of preference. Proxies offer both, and gRPC needs h2."""
 HTTP2_START: Final = b"PRI "
 """The start of the HTTP/2 preface. The method PRI is reserved, so no HTTP/1.1 request has it."""
 HTTP1_START: Final = re.compile(rb"[A-Za-z\r\n][ -~\r\n]*")
@@ -32,10 +34,6 @@ class ProtocolSwitch:
         self._http = http or _HttpDisabled
         self._limit_s = limit_s
         self._undecided: set[_Undecided] = set()
-        self.alpn = ("h2", "http/1.1") if http is None else ("http/1.1", "h2")
-        """The protocols in order of preference. gRPC clients offer only h2. Browsers and curl offer
-        both, and the HTTP routes are served only over HTTP/1.1.
-        """
 
     def connection(self) -> asyncio.BaseProtocol:
         """Create the protocol of a new connection."""

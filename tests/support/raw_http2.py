@@ -105,7 +105,7 @@ class HeaderDecoder:
 
     def decode(self, content, *, is_trailer):
         engine = self._engine
-        request = [(b":method", b"GET"), (b":scheme", b"http"), (b":authority", b"a")]
+        request = [(b":method", b"HEAD"), (b":scheme", b"http"), (b":authority", b"a")]
         stream = engine.send_request([*request, (b":path", b"/")], end_stream=True)
         engine.data_to_send()
         status = frame(HEADERS, END_HEADERS, stream, b"\x88") if is_trailer else b""
@@ -122,6 +122,7 @@ class Reply:
     """The headers and the trailers."""
     body: bytearray = field(default_factory=bytearray)
     reset: int | None = None
+    has_ended: bool = False
     granted: int = 0
     """The sum of the node's window updates."""
 
@@ -212,6 +213,7 @@ class RawClient:
 
     def _take(self, kind, flags, stream, payload):
         reply = self.replies[stream]
+        reply.has_ended |= kind in (DATA, HEADERS) and bool(flags & END_STREAM)
         if kind == DATA:
             reply.body += payload
         elif kind == HEADERS:

@@ -146,6 +146,11 @@ class ServiceLimits:
     """A node pings a gRPC connection after it has been idle for this long."""
     keepalive_timeout_ms: int = 7_000
     """A node closes a gRPC connection if the client does not answer a ping within this time."""
+    etcd_pause_ms: int = 300_000
+    """Time for which a client of the etcd API may neither read nor answer a ping. It replaces
+    `keepalive_timeout_ms` while the connection has no call of kvraft's own API, except with
+    grpcio's server.
+    """
     client_ping_min_ms: int = 2_000
     """Minimum interval between a client's pings that grpcio's server accepts. kvraft's clients ping
     every 4 s, so gRPC's default of 5 minutes would disconnect them.

@@ -1,5 +1,6 @@
 """The default gRPC server: a client listener in front of the libnghttp2 frontend."""
 
+import asyncio
 from contextlib import suppress
 
 from kvraft.api.services import Services
@@ -7,8 +8,12 @@ from kvraft.frontends.grpc.nghttp2.connection import Connection
 from kvraft.frontends.grpc.nghttp2.frontend import Nghttp2Frontend
 from kvraft.net.client_listener import ClientListener
 from kvraft.net.listener import BindError
-from kvraft.net.protocol_switch import Connect, ProtocolSwitch
+from kvraft.net.protocol_switch import ALPN, Connect, ProtocolSwitch
 from kvraft.net.tls import Certificates
+
+
+def _serves_http(protocol: asyncio.BaseProtocol) -> bool:
+    return not isinstance(protocol, Connection) or protocol.has_served_http
 
 
 class Nghttp2Server:
@@ -24,12 +29,13 @@ class Nghttp2Server:
         close_expired: bool = False,
     ) -> None:
         """`http` creates the protocol for HTTP/1.1 connections, which its owner must close.
+        It also serves the HTTP requests of HTTP/2 connections.
 
         With `close_expired`, gRPC connections also end when their client certificate is no longer
         accepted.
         """
         self.services, self.address = services, address
-        self._frontend = Nghttp2Frontend(services)
+        self._frontend = Nghttp2Frontend(services, http)
         handshake_s = services.limits.handshake_ms / 1000
         self._switch = ProtocolSwitch(self._frontend.connection, http, handshake_s)
         self.listener = ClientListener(
@@ -39,8 +45,8 @@ class Nghttp2Server:
             limit=services.limits.connections,
             handshake_s=handshake_s,
             tls=tls,
-            alpn=self._switch.alpn,
-            is_reviewed=lambda protocol: close_expired or not isinstance(protocol, Connection),
+            alpn=ALPN,
+            is_reviewed=lambda protocol: close_expired or _serves_http(protocol),
             admission=services.strangers.listener("client", services.limits.connections),
         )
         services.capacity.add(lambda: {"client_connections": self.listener.usage()})

@@ -22,7 +22,7 @@ UNEXPECTED_COMPRESSION: Final = Status(
 INVALID_GZIP: Final = Status(StatusCode.INTERNAL, "a compressed message is not valid gzip")
 NOT_GRPC: Final = Status(
     StatusCode.INVALID_ARGUMENT,
-    "HTTP/2 on this port serves only gRPC; use HTTP/1.1 for the HTTP API",
+    "this port serves only gRPC; to enable HTTP, start the node with --http-listen",
 )
 
 

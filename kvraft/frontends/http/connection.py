@@ -82,6 +82,8 @@ class Request:
     connection: "Connection" = field(repr=False)
     is_begun: bool = False
     """Whether the status line and headers of the response have been sent."""
+    stall_s: float | None = None
+    """Replaces `HttpLimits.stall_s` for a streamed response."""
 
     @property
     def path(self) -> str:
@@ -95,7 +97,7 @@ class Request:
     async def write(self, data: bytes) -> None:
         """Send part of a streamed response; raise ClientGoneError if the client stops reading."""
         self.connection.send(h11.Data(data=data))
-        await self.connection.drain()
+        await self.connection.drain(self.stall_s)
 
 
 _TOKEN_HEADERS = frozenset(
@@ -104,7 +106,7 @@ _TOKEN_HEADERS = frozenset(
 
 Answer = Callable[[Request], Coroutine[Any, Any, Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
-DeniedRequest = Callable[[int, str, str], Response]
+Rejection = Callable[[int, str, str], Response]
 """Builds the error response to malformed HTTP from a status, an explanation and any target."""
 
 
@@ -112,7 +114,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         answer: Answer,
-        refusal: DeniedRequest,
+        refusal: Rejection,
         others: set["Connection"],
         limits: HttpLimits,
         services: Services,
@@ -372,12 +374,12 @@ class Connection(asyncio.Protocol):
         if data:
             self._transport.write(data)
 
-    async def drain(self) -> None:
+    async def drain(self, stall_s: float | None = None) -> None:
         """Wait for the write buffer to drain; raise ClientGoneError if the client stalls."""
         while not self._room.is_set():
             unread = self._transport.get_write_buffer_size()
             try:
-                async with asyncio.timeout(self._limits.stall_s):
+                async with asyncio.timeout(stall_s or self._limits.stall_s):
                     await self._room.wait()
             except TimeoutError:
                 if self._transport.get_write_buffer_size() >= unread:

@@ -205,6 +205,7 @@ class EtcdJsonApi:
         # A stream keeps its body, as bytes and as text, for as long as it is open.
         kept = 2 * len(request.body) if len(request.body) > LARGE_BYTES else 0
         request.connection.hold(kept)
+        request.stall_s = self._services.limits.etcd_pause_ms / 1000
 
         async def send(response: Any) -> None:
             blocks = await self._json(request, method, method.encode(response))

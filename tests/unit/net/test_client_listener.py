@@ -15,7 +15,7 @@ from steady_loop import steady
 from kvraft.net import client_listener, handshake_queue
 from kvraft.net.client_listener import ClientListener
 from kvraft.net.handshake_queue import HandshakeQueue
-from kvraft.net.protocol_switch import ProtocolSwitch
+from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
 from kvraft.scheduler import Priority
@@ -472,7 +472,8 @@ async def test_the_first_bytes_select_the_protocol_even_one_at_a_time(start, is_
     ("offered", "with_http", "selected"),
     [
         (["grpc-exp", "h2"], True, "h2"),
-        (["h2", "http/1.1"], True, "http/1.1"),
+        (["http/1.1", "h2"], True, "h2"),
+        (["http/1.1"], True, "http/1.1"),
         (["h2", "http/1.1"], False, "h2"),
         ([], True, None),
     ],
@@ -480,7 +481,7 @@ async def test_the_first_bytes_select_the_protocol_even_one_at_a_time(start, is_
 async def test_the_preface_means_grpc_whatever_alpn_selected(tls, offered, with_http, selected):
     grpc = Port(Buffered)
     switch = ProtocolSwitch(grpc.connect, Recorder if with_http else None, 30.0)
-    async with listening(tls, connect=switch.connection, alpn=switch.alpn) as port:
+    async with listening(tls, connect=switch.connection, alpn=ALPN) as port:
         client = TlsClient(port, alpn=offered)
         await client.complete(client.session.do_handshake)
         assert client.session.selected_alpn_protocol() == selected

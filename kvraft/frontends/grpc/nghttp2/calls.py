@@ -68,6 +68,8 @@ class Client:
     """The connection's reservation. Any valid credential on the connection makes it a user's."""
     trusted: Metadata | None = None
     """The metadata of a recent call that was not a stranger's. Equal calls are not judged again."""
+    may_pause: bool = False
+    """Whether the client has used etcd's API or HTTP, whose servers tolerate long pauses."""
 
     def credential(self, metadata: Metadata) -> Credential:
         tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)
@@ -129,12 +131,11 @@ class Router:
             if unit and digits.isdigit() and len(digits) <= 18:
                 stream.deadline = received_at + int(digits) * unit
         method = self._methods.get(fields.get(b":path", b""))
-        is_full = self.open_streams - self._strangers.calls.used > self._stream_limit
-        if is_full or method is None:
+        if (is_full := self._is_full()) or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
             return
         if method.is_etcd:
-            stream.rules = self._etcd_rules[method]
+            stream.rules, caller.may_pause = self._etcd_rules[method], True
         if not (keys := self._metadata_keys[method]).isdisjoint(fields):
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
@@ -145,6 +146,19 @@ class Router:
         stream.call = call = _TaskCall(self, stream, method, caller)
         if method.streams_requests:
             call.start(call)
+
+    def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
+        """Count a stream that is not gRPC as a user's or a stranger's, or end it."""
+        caller.may_pause = True
+        if self._is_full():
+            stream.end(TOO_MANY_CALLS)
+            return
+        unprefixed = [(name.removeprefix(b"grpc-metadata-"), value) for name, value in headers]
+        _keep_metadata(stream, unprefixed, {key.encode() for key in TOKEN_KEYS})
+        self._judge(stream, caller)
+
+    def _is_full(self) -> bool:
+        return self.open_streams - self._strangers.calls.used > self._stream_limit
 
     def review(self, streams: Iterable[Stream], caller: Client) -> None:
         """Give a connection's open calls their reservations, because their credentials can end."""

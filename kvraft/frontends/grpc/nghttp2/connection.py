@@ -9,9 +9,11 @@ from kvraft import platforms
 from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
+from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
+from kvraft.net.protocol_switch import Connect
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.scheduler import Priority
 
@@ -41,9 +43,14 @@ CLOSE_S: Final = 5e-5
 """Estimate of the time to stop a call of a closed connection, including the end of its task."""
 ROUND_TRIP_S: Final = 0.25
 """Time that a client gets to react to a GOAWAY frame."""
+STALL_S: Final = 5.0
+"""While half of the memory budget is in use, a response counts as stalled only after this time.
+Otherwise the responses of a client that is merely slow would evict each other.
+"""
 RETIRE_S: Final = 5.0
 """Time that calls get to finish on a connection that has to be replaced."""
 _LEAVING: Final = b"shutdown"
+_PROBE: Final = b"stalled?"
 
 
 class Shared(NamedTuple):
@@ -54,6 +61,7 @@ class Shared(NamedTuple):
     connections: set["Connection"]
     buffer: memoryview
     log: ThrottledLog
+    http: Connect | None
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -69,6 +77,7 @@ class Connection(asyncio.BufferedProtocol):
         "_flusher",
         "_half_open",
         "_heard_at",
+        "_http",
         "_is_charged",
         "_is_closed",
         "_is_established",
@@ -84,6 +93,7 @@ class Connection(asyncio.BufferedProtocol):
         "_pinged_at",
         "_postponed",
         "_postponed_bytes",
+        "_probed",
         "_ready",
         "_refused",
         "_router",
@@ -98,12 +108,13 @@ class Connection(asyncio.BufferedProtocol):
         "_waiting_large",
         "budget",
         "engine",
+        "has_served_http",
         "rules",
         "written",
     )
 
     def __init__(self, shared: Shared) -> None:
-        self._router, self._flusher, self._connections, self._buffer, self._log = shared
+        self._router, self._flusher, self._connections, self._buffer, self._log, self._http = shared
         services, self._loop = self._router.services, self._router.loop
         self._scheduler, self._limits = self._router.scheduler, services.limits
         self.engine, self.budget = Engine(self._limits), services.buffers
@@ -120,6 +131,8 @@ class Connection(asyncio.BufferedProtocol):
         self._unsent = self._unsent_replies = self._unsent_large = 0
         self._waiting_large: dict[Stream, None] = {}
         """The large responses that continue when the client has read the earlier large ones."""
+        self._probed: dict[Stream, int] = {}
+        """The responses whose window was closed at the last probe, with their unsent bytes."""
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
         self._refused: set[Stream] = set()
@@ -132,7 +145,7 @@ class Connection(asyncio.BufferedProtocol):
         self._pinged_at: float | None = None
         self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
         self._last_stream_id = 0
-        self._is_charged = False
+        self._is_charged = self.has_served_http = False
         self._is_flush_due = self._is_lingering = self._is_full = False
         self._is_established = self._is_leaving = self._is_refusing = self._is_closed = False
 
@@ -232,17 +245,24 @@ class Connection(asyncio.BufferedProtocol):
     def on_request(self, stream_id: int, headers: Headers) -> None:
         if self._is_refusing:
             return
-        self._streams[stream_id] = stream = Stream(self, stream_id)
+        is_call = is_grpc(fields := dict(headers))
+        kind = Stream if is_call or self._http is None else HttpStream
+        self._streams[stream_id] = stream = kind(self, stream_id)
         self._last_stream_id = stream_id
         if len(self._streams) > FAIR_SHARE_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
             return
         self._router.open_streams += 1
-        if is_grpc(fields := dict(headers)):
+        if is_call:
             self._router.route(stream, headers, fields, self._caller, self._heard_at)
-        else:
+        elif self._http is None:
             stream.end(NOT_GRPC)
+        else:
+            self.has_served_http = True
+            self._router.admit_http(stream, headers, self._caller)
+            protocol = cast("asyncio.Protocol", self._http())
+            cast("HttpStream", stream).start(headers, protocol, self._transport, self._scheduler)
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
@@ -283,6 +303,10 @@ class Connection(asyncio.BufferedProtocol):
     def on_pong(self, data: bytes) -> None:
         if self._is_leaving and data == _LEAVING:
             self._refuse_new_streams()
+        elif data == _PROBE and self.budget.used < self.budget.limit // 2:
+            self._note_stalled()
+        elif data == _PROBE:
+            self._after(STALL_S, self._note_stalled)
 
     def on_finished(self) -> None:
         self._end()
@@ -376,6 +400,8 @@ class Connection(asyncio.BufferedProtocol):
             self.flush_soon()
         if self._is_full or self._is_closed:
             return
+        if (self._waiting_large or self._postponed) and not self._probed:
+            self._probe()
         if engine.has_output() or (self._postponed and self._unsent_replies < UNREAD_REPLY_BYTES):
             self.flush_soon()
 
@@ -393,20 +419,48 @@ class Connection(asyncio.BufferedProtocol):
 
     def note_unsent(self, stream: Stream, before: int) -> None:
         self._unsent += stream.unsent - before
-        if stream.is_large:
-            self._unsent_large += stream.unsent - before
-            if self._waiting_large and self._unsent_large < UNREAD_REPLY_BYTES:
-                self._ready.update(self._waiting_large)
-                self._waiting_large.clear()
-                self.flush_soon()
-        elif stream.is_unary:
-            self._unsent_replies += stream.unsent - before
-            if self._postponed and not stream.unsent:
-                self.flush_soon()
+        if stream.is_unary and not stream.is_stalled:
+            self._count_reply(stream, before, stream.unsent)
         if stream.unsent:
             self._blocked.add(stream)
         else:
             self._blocked.discard(stream)
+
+    def _count_reply(self, stream: Stream, before: int, unsent: int) -> None:
+        """Update the unsent bytes for which later responses wait."""
+        if stream.is_large:
+            self._unsent_large += unsent - before
+            if self._waiting_large and self._unsent_large < UNREAD_REPLY_BYTES:
+                self._ready.update(self._waiting_large)
+                self._waiting_large.clear()
+                self.flush_soon()
+        else:
+            self._unsent_replies += unsent - before
+            if self._postponed and not unsent:
+                self.flush_soon()
+
+    def _probe(self) -> None:
+        """Find out whether the responses for which others wait are still being read.
+
+        A proxy carries many clients on one connection, and closes the window of a client that does
+        not read. It still answers a ping, whereas a client that is itself paused does not.
+        """
+        self._probed = {
+            stream: stream.unsent
+            for stream in self._blocked
+            if stream.is_unary and not stream.is_stalled and self.engine.is_window_closed(stream.id)
+        }
+        if self._probed:
+            self.engine.ping(_PROBE)
+
+    def _note_stalled(self) -> None:
+        """Stop waiting for the responses that have not moved. The memory budget bounds them."""
+        probed, self._probed = self._probed, {}
+        for stream, unsent in probed.items():
+            if stream.unsent == unsent and self.engine.is_window_closed(stream.id):
+                stream.is_stalled = True
+                self._count_reply(stream, unsent, 0)
+        self.flush_soon()
 
     def reset_after_status(self, stream: Stream) -> None:
         """Tell the client to stop sending, but only after the status, which a reset overtakes."""
@@ -473,7 +527,7 @@ class Connection(asyncio.BufferedProtocol):
             if now - self._connected_at > limits.handshake_ms / 1000:
                 self.abort()
         elif self._pinged_at is not None:
-            if now - self._pinged_at > limits.keepalive_timeout_ms / 1000:
+            if self._is_dead(1000 * (now - self._pinged_at)):
                 self.abort()
         elif now - self._heard_at > limits.keepalive_ms / 1000 and not self._backlog:
             self._pinged_at = now
@@ -485,6 +539,14 @@ class Connection(asyncio.BufferedProtocol):
         self._router.review(streams, self._caller)
         if self.engine.is_running_out_of_window():
             self.retire()
+
+    def _is_dead(self, silent_ms: float) -> bool:
+        """A call of kvraft's own API may wait for a lock, so its client must answer promptly."""
+        limits = self._limits
+        if silent_ms <= limits.keepalive_timeout_ms:
+            return False
+        has_own_call = any(it.call and it.rules is self.rules for it in self._streams.values())
+        return has_own_call or not self._caller.may_pause or silent_ms > limits.etcd_pause_ms
 
     def leave(self) -> None:
         """Ask the client to use a new connection, and close this one when its calls have ended."""
@@ -527,6 +589,8 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.close()
 
     def _after(self, seconds: float, action: Callable[[], None]) -> None:
+        if action in self._timers:
+            self._timers[action].cancel()
         self._timers[action] = self._loop.call_later(seconds, action)
 
     def abort(self) -> None:

@@ -217,6 +217,11 @@ class Engine:
         except NGH2Error:
             pass
 
+    def end_stream(self, stream_id: int) -> None:
+        """End a response without trailers, after its queued data."""
+        with suppress(NGH2Error):
+            self._session.end_stream(stream_id)
+
     def send_last(self, stream_id: int) -> None:
         """Let other streams overtake this one. By default, older streams send their data first."""
         with suppress(NGH2Error):
@@ -235,6 +240,13 @@ class Engine:
         except NGH2Error:
             return False
         return window <= 0
+
+    def is_window_closed(self, stream_id: int) -> bool:
+        """Return whether a stream's own window holds back its data."""
+        try:
+            return self._session.stream_remote_window_size(stream_id) <= 0
+        except NGH2Error:
+            return False
 
     # -- The connection
 

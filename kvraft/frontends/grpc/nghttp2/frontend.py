@@ -7,6 +7,7 @@ from kvraft.api.services import Services
 from kvraft.frontends.grpc.nghttp2.calls import Router
 from kvraft.frontends.grpc.nghttp2.connection import Connection, Shared
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
+from kvraft.net.protocol_switch import Connect
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.scheduler import Job, Priority
 
@@ -20,13 +21,14 @@ STOP_POLL_S: Final = 0.005
 class Nghttp2Frontend:
     """Serves gRPC on the connections that a listener has accepted."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, http: Connect | None = None) -> None:
+        """`http` creates the protocol that serves a request which is not gRPC."""
         self._scheduler = scheduler = services.gateway.scheduler
         self._router = Router(services)
         self._connections: set[Connection] = set()
         buffer = memoryview(bytearray(RECEIVE_BYTES))
         self._shared = Shared(
-            self._router, Flusher(scheduler), self._connections, buffer, ThrottledLog()
+            self._router, Flusher(scheduler), self._connections, buffer, ThrottledLog(), http
         )
         self._check_s = min(CHECK_S, services.limits.keepalive_ms / 4_000)
         self._checking = Job(scheduler, Priority.BACKGROUND, self._check)

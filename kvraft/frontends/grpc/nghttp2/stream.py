@@ -94,6 +94,8 @@ class Link(Protocol):
 
     def reset_after_status(self, stream: "Stream") -> None: ...
 
+    def leave(self) -> None: ...
+
     def reset(self, stream: "Stream", reason: str) -> None: ...
 
     def discard_output(self, stream: "Stream") -> None: ...
@@ -118,6 +120,7 @@ class Stream:
         "is_gzip",
         "is_large",
         "is_request_complete",
+        "is_stalled",
         "is_unary",
         "metadata",
         "reservation",
@@ -140,6 +143,8 @@ class Stream:
         self.is_unary = self.is_gzip = self.has_headers = self.has_ended = False
         self.is_large = False
         """Whether the call has a large response, behind which the other calls must not wait."""
+        self.is_stalled = False
+        """Whether the client has held back this response alone, so that none waits for it."""
         self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
