@@ -15,7 +15,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
-from kvraft import platforms
+from kvraft import etcd_settings, platforms
 from kvraft.consensus.interface import Frontends
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
@@ -552,6 +552,9 @@ def _flags(arguments: Sequence[str]) -> dict[str, Any]:
     """Return the settings given as flags. An unknown flag exits the process."""
     reader = parser()
     found, unknown = reader.parse_known_args(arguments)
+    if of_etcd := [*etcd_settings.about_flags(unknown)]:
+        lines = "".join(f"\n  {each}" for each in of_etcd)
+        reader.error(f"kvraft does not take etcd's flags; see {etcd_settings.GUIDE}{lines}")
     if unknown:
         meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")

@@ -56,10 +56,6 @@ UNPACKED_OR_ANOTHER = (
     f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
 )
 """Advice shown for a damaged backup file, in place of the usual advice to rejoin the cluster."""
-IMPORT = (
-    "restore it with `etcdutl snapshot restore`, start etcd on it, and copy the keys with "
-    "`kvraft import`"
-)
 GONE = (
     "the data in %s is gone: it was deleted, moved or unmounted while the node was running; put "
     "it back, or start the node with --rejoin if other members have the data"
@@ -422,7 +418,7 @@ def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
     """Read a backup and its state. Raises DamagedFile if it is incomplete or not a backup."""
     head = disk.read(path, 0, max(etcd_snapshot.HEAD_BYTES, *map(len, COMPRESSED)))
     if etcd_snapshot.is_etcd_database(head):
-        raise StorageError(f"{path} is a snapshot of etcd, whose format kvraft cannot read", IMPORT)
+        raise StorageError(f"{path} {etcd_snapshot.UNREADABLE}", etcd_snapshot.ADVICE)
     for start, program in COMPRESSED.items():
         if head.startswith(start):
             raise StorageError(f"{path} is compressed with {program}", "unpack it first")

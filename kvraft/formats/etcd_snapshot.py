@@ -17,6 +17,12 @@ TAIL_BYTES: Final = _SIZE.size + _DIGEST_BYTES
 _BOLT_MAGIC: Final = (0xED0CDAED).to_bytes(4, "little")
 HEAD_BYTES: Final = 20
 """Number of bytes at the start of a file that `is_etcd_database` needs."""
+UNREADABLE: Final = "is a snapshot of etcd, whose format kvraft cannot read"
+ADVICE: Final = (
+    "restore it with `etcdutl snapshot restore`, start etcd on it, and copy the keys with "
+    "`kvraft import --from-etcd`"
+)
+"""What every command says about a file of etcd."""
 
 
 def padding(size: int) -> bytes:

@@ -5,6 +5,8 @@ from io import TextIOWrapper
 from pathlib import Path
 from typing import TextIO
 
+from kvraft.formats.etcd_snapshot import HEAD_BYTES, is_etcd_database
+
 COMPRESSED = {
     b"\x1f\x8b": "gzip",
     b"\x28\xb5\x2f\xfd": "zstd",
@@ -26,6 +28,11 @@ def opened(path: Path) -> TextIO:
 def is_compressed(file: TextIO) -> bool:
     """Return whether a newly opened file starts with the magic bytes of a compression format."""
     return bool(file.buffer.peek(8).startswith((*COMPRESSED,)))  # type: ignore[attr-defined]
+
+
+def is_etcd_snapshot(file: TextIO) -> bool:
+    """Return whether a newly opened file is a snapshot or a database of etcd."""
+    return is_etcd_database(file.buffer.peek(HEAD_BYTES))  # type: ignore[attr-defined]
 
 
 def text_of(path: Path) -> str:

@@ -59,6 +59,15 @@ class Health:
             self._watches -= 1
             self.limited_watches -= not is_stranger
 
+    @property
+    def serves_locally(self) -> bool:
+        """Whether the etcd API answers serializable reads, which need no quorum."""
+        return self._node.serving.is_current
+
+    @property
+    def is_learner(self) -> bool:
+        return self._node.name in self._node.status().consensus.learners
+
     async def check(self) -> str | None:
         """Return why requests that need a quorum would fail now, or None if the node is ready.
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 
-from kvraft import platforms
+from kvraft import etcd_settings, platforms
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -27,6 +27,8 @@ def main(arguments: Sequence[str]) -> int:
             signal.signal(number, _stop_before_serving)
     from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls  # noqa: PLC0415
 
+    for sentence in etcd_settings.about_variables(os.environ):  # they may explain a missing flag
+        print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
     try:
         config = load(arguments)
     except ConfigError as error:

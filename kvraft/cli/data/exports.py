@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvraft.core.limits import RequestLimits
+from kvraft.formats import etcd_snapshot
 from kvraft.formats.printable import printable
-from kvraft.formats.text_file import is_compressed, opened
+from kvraft.formats.text_file import is_compressed, is_etcd_snapshot, opened
 
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
 _BLANKS = re.compile(r"[\s\x00]*")
@@ -66,6 +67,8 @@ class Export:
 def read(path: Path) -> Export:
     """Parse an exported file, or raise ExportError."""
     with opened(path) as file:
+        if is_etcd_snapshot(file):
+            raise ExportError(f"the file {etcd_snapshot.UNREADABLE}; {etcd_snapshot.ADVICE}")
         if is_compressed(file):
             raise ExportError(
                 "the file is compressed: unpack it first, as with `gunzip -c FILE | ...`"

@@ -40,6 +40,14 @@ from kvraft.v1 import error_pb2
 
 VERSION_PATH: Final = "/version"
 HEALTH_PATH: Final = "/health"
+CHECK_PATHS: Final = (
+    "/livez/serializable_read",
+    "/readyz/data_corruption",
+    "/readyz/linearizable_read",
+    "/readyz/non_learner",
+    "/readyz/serializable_read",
+)
+"""The single checks behind etcd's /livez and /readyz."""
 
 # -- Errors
 
@@ -244,6 +252,25 @@ class EtcdJsonApi:
         reason = await self._failing(options)
         body = to_json({"health": "false" if reason else "true", "reason": reason})
         return Response(503 if reason else 200, _AS_JSON, body)
+
+    async def check(self, request: Request, _query: Query) -> Response:
+        """Serve one of `CHECK_PATHS`. Corruption is never reported, because it stops the node."""
+        require_method(request, "HEAD", "GET")
+        health, why = self._services.health, None
+        match request.path:
+            case "/readyz/linearizable_read":
+                why = await health.check()
+            case "/readyz/serializable_read" if not health.serves_locally:
+                why = await health.check()  # a first read barrier
+            case "/readyz/non_learner" if health.is_learner:
+                why = "not supported for learner"
+        name, text = request.path.rpartition("/")[2], "ok\n"
+        if why is not None:
+            text = f"[-]{name} failed: {why}\n"
+        elif "verbose" in parse_qs(request.target.partition("?")[2], keep_blank_values=True):
+            text = f"[+]{name} ok\nok\n"
+        headers = (("Content-Type", "text/plain; charset=utf-8"),)
+        return Response(200 if why is None else 503, headers, text.encode())
 
     async def _failing(self, options: Mapping[str, list[str]]) -> str:
         """Return why the node is not healthy, in etcd's words; empty if the node is healthy."""

@@ -54,11 +54,11 @@ logger = logging.getLogger("kvraft")
 
 HEALTH: Final = ("/livez", "/readyz")
 """Health check paths. They also accept OPTIONS, which HAProxy sends by default."""
-OPEN_PATHS: Final = (*HEALTH, "/metrics")
-"""Paths that reveal no stored data. They need no credential, and neither do etcd's /health and
-/version or the console's files.
+MONITORING_PATHS: Final = (*HEALTH, "/metrics", etcd.HEALTH_PATH)
+OPEN_PATHS: Final = (*MONITORING_PATHS, *etcd.CHECK_PATHS, etcd.VERSION_PATH)
+"""Paths that reveal no stored data. Like the console's files, they need no credential, and answer
+under any host name. kubeadm, for example, asks for /version at the name of an endpoint.
 """
-MONITORING_PATHS: Final = (*OPEN_PATHS, etcd.HEALTH_PATH)
 USUAL_PORTS: Final = ("", "80", "443")
 """Ports that the Origin check treats as equal, because browsers and proxies omit or add them."""
 
@@ -205,10 +205,11 @@ class HttpServer:
             "/readyz": self._readyz,
         }
         self._etcd: Route | None = None
+        self._etcd_check: Route | None = None
         if services.etcd is not None:
             gateway = etcd.EtcdJsonApi(services, services.etcd.methods)
             self._routes |= {etcd.VERSION_PATH: gateway.version, etcd.HEALTH_PATH: gateway.health}
-            self._etcd = gateway.call
+            self._etcd, self._etcd_check = gateway.call, gateway.check
 
     def connection(self) -> Connection:
         """Create the protocol of a new connection that may use all routes."""
@@ -332,7 +333,7 @@ class HttpServer:
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
         path = request.path
-        if path not in MONITORING_PATHS:
+        if path not in MONITORING_PATHS and path not in etcd.CHECK_PATHS:
             paths = ", ".join(MONITORING_PATHS)
             text = f"this port serves only {paths}; use the --http-listen port"
             raise HttpError(404, "PATH_NOT_FOUND", text)
@@ -379,6 +380,8 @@ class HttpServer:
             return self._keys.answer
         if self._etcd is not None and path.startswith(ETCD_PREFIXES):
             return self._etcd
+        if self._etcd_check is not None and path in etcd.CHECK_PATHS:
+            return self._etcd_check
         return self._call if path.startswith("/kvraft.") else self._page
 
     async def _for_users(self, route: Route, request: Request, query: Query) -> Response | None:

@@ -12,7 +12,7 @@ import pytest
 from core_states import encoding, full
 
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.formats.etcd_snapshot import padding
+from kvraft.formats.etcd_snapshot import ADVICE, UNREADABLE, padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 
@@ -68,13 +68,14 @@ def test_a_backup_that_etcdctl_has_saved_is_intact_unless_it_is_cut_off(kvraft, 
     assert kvraft("snapshot", "check", str(backup)).exit_code == 1
 
 
-def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(kvraft, backup):
+@pytest.mark.parametrize("command", ["snapshot check", "import"])
+def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(kvraft, backup, command):
     backup.write_bytes(bytes.fromhex("0000000000000000 0400 0000 00000000 edda0ced") + bytes(500))
-    refused = kvraft("snapshot", "check", str(backup))
+    refused = kvraft(*command.split(), str(backup))
 
     assert refused.exit_code == 1
-    assert "is a snapshot of etcd" in refused.stderr
-    assert "`kvraft import`" in refused.stderr
+    assert UNREADABLE in refused.stderr
+    assert ADVICE in refused.stderr
 
 
 def test_a_backup_of_a_newer_kvraft_is_not_called_damaged(kvraft, backup):
