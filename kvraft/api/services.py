@@ -120,7 +120,7 @@ class Services:
         self.strangers = strangers = Strangers(self.gateway, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now, lambda: strangers.buffers.used)
         self.unary_calls = CallCounter("calls", limits.calls, strangers.calls)
-        self._streams = CallCounter("streams", limits.calls, strangers.calls)
+        self._streams = CallCounter("streams", limits.all_streams(), strangers.calls)
         self.capacity = Capacity(node, strangers)
         self.capacity.add(self._usage)
         requests, slices = requests or RequestLimits(), SliceQueue(node.scheduler)
@@ -212,7 +212,7 @@ class Services:
                 self.unary_calls.of_users,
                 min(limits.unreserved(limits.calls), limits.calls),
             ),
-            "streams": (self._streams.of_users, limits.calls),
+            "streams": (self._streams.of_users, limits.all_streams()),
             "health_watches": (self.health.limited_watches, limits.watches),
             "member_watches": (self.member_watches.count, limits.member_watches),
             "backups": (self.backups.open, limits.backups),

@@ -112,11 +112,16 @@ class ServiceLimits:
     once. A node lowers this limit to fit its limit on open files.
     """
     streams: int = 4_096
-    """Maximum number of concurrent gRPC calls on a connection. Further calls wait in the client."""
-    calls: int = 20_000
-    """Maximum number of concurrent unary calls on a node, and of concurrent streams. Further calls
-    fail with OVERLOAD.
+    """Number of concurrent gRPC calls that a connection can have in addition to `node_streams`.
+    Further calls wait in the client. A client's watches therefore never block its other calls.
     """
+    node_streams: int = 0
+    """Maximum number of concurrent streams on a node, such as watches. Further streams fail with
+    OVERLOAD. A node sets it to as many streams as fit into an eighth of its memory, at 10 KiB each,
+    but to at least `calls`. The value 0 also stands for `calls`.
+    """
+    calls: int = 20_000
+    """Maximum number of concurrent unary calls on a node. Further calls fail with OVERLOAD."""
     reserved_calls: int = 5_000
     """Number of calls that a node reserves for connections with few open calls, so that a few
     stalled clients cannot use up the limit on calls. grpcio's server has no such reserve.
@@ -164,7 +169,15 @@ class ServiceLimits:
 
     def all_calls(self) -> int:
         """Return the limit on all open gRPC calls, including those without a request yet."""
-        return 2 * self.calls
+        return self.calls + self.all_streams()
+
+    def all_streams(self) -> int:
+        """Return the limit on the streams of all connections."""
+        return self.node_streams or self.calls
+
+    def connection_calls(self) -> int:
+        """Return the number of concurrent calls that a node announces to each connection."""
+        return self.streams + self.node_streams
 
     def unreserved(self, calls: int) -> int:
         """Return the part of a limit on calls that connections with many open calls may use."""
@@ -175,6 +188,8 @@ BUFFER_SHARE = 16
 """The budget for buffered requests and responses is at most 1/16 of the memory limit."""
 BUFFER_LEAST_BYTES = 16 << 20
 """Lower bound for that budget, so that several messages of the maximum size fit."""
+STREAM_SHARE, STREAM_BYTES = 8, 10 << 10
+"""Streams may take 1/8 of the memory limit, at this size each."""
 
 
 def service_limits(allowed: int, connections: int) -> ServiceLimits:
@@ -186,6 +201,7 @@ def service_limits(allowed: int, connections: int) -> ServiceLimits:
     share = budget / full.buffer_bytes
     return ServiceLimits(
         connections=connections,
+        node_streams=max(allowed // STREAM_SHARE // STREAM_BYTES, full.calls),
         buffer_bytes=budget,
         stranger_connections=int(full.stranger_connections * share),
         stranger_bytes=max(int(full.stranger_bytes * share), full.message_bytes),

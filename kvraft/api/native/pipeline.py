@@ -73,7 +73,7 @@ class Pipelines(OpenStreams):
         """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
         self.unanswered = 0
         """Number of unanswered calls on all streams."""
-        self.unanswered_limit = calls.limits.all_calls()
+        self.unanswered_limit = 2 * calls.limits.calls
 
     def offer(self, methods: Sequence[MethodSpec]) -> None:
         """Accept calls of the methods for which `PipelineCall` has a field."""

@@ -34,7 +34,7 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
         # before it checks the size.
         ("grpc.compression_enabled_algorithms_bitset", 1),
         ("grpc.max_allowed_incoming_connections", limits.connections),
-        ("grpc.max_concurrent_streams", limits.streams),
+        ("grpc.max_concurrent_streams", limits.connection_calls()),
         ("grpc.keepalive_time_ms", limits.keepalive_ms),
         ("grpc.keepalive_timeout_ms", limits.keepalive_timeout_ms),
         # Only the ping timeout detects a client process that is frozen but still connected.

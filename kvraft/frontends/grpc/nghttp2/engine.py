@@ -94,7 +94,7 @@ class Engine:
         self._session = session = ngh2.Connection(ngh2.Role.SERVER, configuration)
         session.initiate_connection(
             {
-                Setting.MAX_CONCURRENT_STREAMS: limits.streams,
+                Setting.MAX_CONCURRENT_STREAMS: limits.connection_calls(),
                 Setting.INITIAL_WINDOW_SIZE: limits.stream_window_bytes,
                 Setting.MAX_HEADER_LIST_SIZE: limits.header_bytes,
                 Setting.NO_RFC7540_PRIORITIES: 1,  # the library needs it for `send_last`
