@@ -28,8 +28,8 @@ from kvraft_client.errors import (
     not_had,
 )
 from kvraft_client.policy.progress import (
+    LOCK_WAIT_RETRY,
     OUTAGE_S,
-    WATCH_RETRY,
     Acquisition,
     Granted,
     LeaseState,
@@ -402,7 +402,7 @@ class LockAcquirer:
             if attempts is None:
                 limit_s = self._limit_s()
                 attempts = self._caller.attempts(
-                    Effect.READ, OUTAGE_S if limit_s is None else limit_s, WATCH_RETRY
+                    Effect.READ, OUTAGE_S if limit_s is None else limit_s, LOCK_WAIT_RETRY
                 )
             try:
                 return self._listen(attempts)

@@ -435,6 +435,8 @@ class RetrySettings:
     """Whether to keep retrying when all endpoints fail TLS verification. This lets a watch survive
     until an expired certificate is replaced.
     """
+    leaves_full_nodes: bool = False
+    """Whether OVERLOAD concerns only the node that reports it, so that another node is tried."""
     resend_s: float = 300.0
     """Seconds after the first attempt during which a mutation may be retried. The store remembers
     an idempotency key for twice this long, so a retry can never apply the mutation twice.
@@ -735,6 +737,8 @@ class Attempts:
 
     def _goes_elsewhere(self, failure: Failure) -> bool:
         """Return whether to try another endpoint immediately, without backoff."""
+        if failure.reason == "OVERLOAD":
+            return self._settings.leaves_full_nodes
         return failure.reason in (None, OLDER_NODE) or failure.reason in _ELSEWHERE
 
     def _back_off(self, failure: Failure, random: Callable[[], float]) -> float:

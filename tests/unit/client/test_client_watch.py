@@ -8,6 +8,7 @@ import threading
 
 import grpc
 import pytest
+from fake_answers import deny
 from fake_node import NO_QUORUM, bare
 from moved_clock import Clock
 from own_time import own_time
@@ -87,6 +88,15 @@ def test_a_watch_survives_refusals_for_a_limited_time(start):
         with pytest.raises(NoQuorum):
             next(kv.watch("k/0", start_revision=revision, patience=0.5))
         assert own_time() - begun < 2.0
+
+
+def test_a_watch_moves_on_from_a_node_that_has_no_room_for_it(start):
+    leader, follower = start(2)
+    leader.script["Watch"] = [deny(Code.RESOURCE_EXHAUSTED, "OVERLOAD", retry_after_ms=1_000)] * 99
+    with Client([leader.endpoint, follower.endpoint]) as kv:
+        (revision,) = write(kv, 1)
+        assert next(kv.watch("k/0", start_revision=revision, patience=10.0)).revision == revision
+    assert [len(node.named("Watch")) for node in (leader, follower)] == [1, 1]
 
 
 @pytest.mark.parametrize("patience", [0, -1, float("nan")])
