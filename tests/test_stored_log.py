@@ -18,8 +18,9 @@ version 4, and the state after it. Never write these two files again.
 the output of `random_log(700, 5)`. The two files that end in `_5_access.txt` cover users and
 quotas, and come from `access_log()`. Never write these four again.
 
-`stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines, lease quotas and a raised
-revision, and come from `life_cycle_log()`. Never write them again once release 0.5.0 is out.
+`stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines, lease quotas, a raised
+revision and merged keepalives. The log is the output of `life_cycle_log()`, and the state is the
+encoding of the state after it, in base64. Never write them again once release 0.5.0 is out.
 """
 
 import os
@@ -31,7 +32,7 @@ from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
 from kvraft.core.access_commands import ACCESS_LAYOUTS, LIFE_CYCLE_LAYOUTS, Mode, token_digest
-from kvraft.core.commands import ENTRY_VERSION, RaiseRevision, decode_entry, unwrapped
+from kvraft.core.commands import ENTRY_VERSION, RaiseRevision, RenewLeases, decode_entry, unwrapped
 from kvraft.core.etcd_commands import EtcdCommand
 
 LOG = Path(__file__).parent / "stored_log.txt"
@@ -108,7 +109,8 @@ def test_a_log_and_a_state_of_version_6_stay_the_same():
     entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
     commands = [unwrapped(each) for entry in entries for each in entry.commands]
     kinds = {type(getattr(each, "mutation", each)) for each in commands}
-    assert kinds >= {form.kind for form in LIFE_CYCLE_LAYOUTS.values()} | {RaiseRevision}
+    assert kinds >= {form.kind for form in LIFE_CYCLE_LAYOUTS.values()}
+    assert kinds >= {RaiseRevision, RenewLeases}
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_6").read_text())
     machine = loaded(stored)

@@ -13,6 +13,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | `LoginCommand` | any valid caller |
 | attaching a key or lock to a lease | to be its owner, or else the rights to revoke it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
+| `RenewLeases` | any valid caller; each lease is checked by itself, and skipped if that fails |
 | `Compact`, `Configure`, `HashMarker`, `RaiseRevision`, `Upgrade` | OPERATE |
 | `AccessCommand`, invariants, guards, limits | ADMIN |
 
@@ -32,7 +33,7 @@ Owners:
 """
 
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from itertools import filterfalse
 from typing import Any, Final, get_args
 
@@ -62,6 +63,7 @@ from kvraft.core.commands import (
     RaiseRevision,
     Reason,
     Release,
+    RenewLeases,
     Request,
     Resolve,
     SessionClose,
@@ -87,7 +89,7 @@ from kvraft.core.etcd_commands import (
     bounds,
 )
 from kvraft.core.keyspace import Owners
-from kvraft.core.limits import AUTHORIZED_LEASE_KEYS
+from kvraft.core.limits import AUTHORIZED_LEASE_KEYS, RENEWAL_CHECKED_KEYS
 from kvraft.core.prefixes import prefix_end
 from kvraft.core.results import Refused
 from kvraft.core.rights import (
@@ -140,6 +142,7 @@ class Authorizer:
         "is_blind",
         "rights",
         "session_owner",
+        "skipped",
     )
 
     def __init__(self, context: ApplyContext, state: State) -> None:
@@ -153,12 +156,15 @@ class Authorizer:
         """Whether the command writes a key that the caller may not read."""
         self.claims: tuple[tuple[Owners, int, tuple[int, int]], ...] = ()
         """The owners to record if the command runs: a table, an ID in it, and the new owner."""
+        self.skipped: Collection[int] = ()
+        """The leases that a `RenewLeases` must not renew."""
         self._checked_leases: tuple[int, ...] = ()
         self._keys_left = 0
 
     def denial(self, command: Command) -> AccessDenial | None:
         """Return why the mode ON refuses a command, or None. The state does not change."""
         self.is_blind, self.claims, self._checked_leases, self.session_owner = False, (), (), 0
+        self.skipped = ()
         if not isinstance(command, As):
             return None if command.__class__ in PROPOSED_BY_NODES else NO_CREDENTIAL
         caller, inner = command.caller, command.command
@@ -263,6 +269,23 @@ class Authorizer:
         self._checked_leases += (lease_id,)
         if not (owner or is_open):
             self.claims += ((leases.owners, lease_id, (rights.user_id, 0)),)
+
+    def renewals(self, command: RenewLeases) -> None:
+        """Check each lease by itself, so that a forbidden one costs the others nothing."""
+        if self.rights.is_admin:
+            return
+        leases, left, skipped = self._leases, RENEWAL_CHECKED_KEYS, set()
+        for lease_id in filter(leases.__contains__, command.lease_ids):
+            size = leases.key_count(lease_id) + self._locks.lock_count(lease_id)
+            if size > left:
+                skipped.add(lease_id)
+                continue
+            left, self._checked_leases = left - size, ()
+            try:
+                self.lease(lease_id, renews=True)
+            except _DeniedError:
+                skipped.add(lease_id)
+        self.skipped = skipped
 
     def _covers(self, lease_id: int, *, only_own: bool) -> bool:
         """Return whether the caller may write all keys of a lease, and take all its locks.
@@ -407,6 +430,7 @@ RULES: Final[dict[type, Rule]] = {
     EtcdRange: lambda check, it: check.range(READ, *bounds(it.key, it.range_end)),
     EtcdTxn: _etcd_txn,
     LeaseKeepAlive: lambda check, it: check.lease(it.lease_id, renews=True),
+    RenewLeases: Authorizer.renewals,
     LeaseRevoke: lambda check, it: check.lease(it.lease_id),
     Acquire: Authorizer.acquire,
     Confirm: Authorizer.confirm,

@@ -229,6 +229,17 @@ class LeaseKeepAlive:
 
 
 @value
+class RenewLeases:
+    """Renew several leases, each as by `LeaseKeepAlive`. Nodes merge keepalives into this command.
+
+    With access control on, or in a dry run, the command skips each lease that the caller may not
+    renew, and each lease whose keys exceed what is left of `RENEWAL_CHECKED_KEYS`.
+    """
+
+    lease_ids: tuple[int, ...]
+
+
+@value
 class LeaseRevoke:
     """Revoke a lease and delete its keys in one revision."""
 
@@ -545,6 +556,7 @@ class Request:
 BareCommand = (
     Mutation
     | LeaseKeepAlive
+    | RenewLeases
     | Acquire
     | Attach
     | Confirm
@@ -727,6 +739,7 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     27: layout(NameCluster, name=TEXT_8),
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
     29: CONFIGURATION,
+    57: layout(RenewLeases, lease_ids=many(U16, INT64)),
     **ETCD_LAYOUTS,
     **ACCESS_LAYOUTS,
     **LIFE_CYCLE_LAYOUTS,
@@ -734,7 +747,7 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     56: layout(SetDefaults, history_bytes=INT64),
 }
 _EXTENDED_CONFIGURE, _AS = 30, 37
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6}
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6, 57: 6}
 _SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 

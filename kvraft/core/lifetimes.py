@@ -4,16 +4,25 @@ When a lease expires or is revoked, its keys are deleted, its lock requests are 
 locks pass to the next waiters. All of this happens in one revision.
 """
 
+from collections.abc import Collection
 from itertools import islice
 
-from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Release
+from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Release, RenewLeases
 from kvraft.core.context import ApplyContext
 from kvraft.core.history import Cause, Event
 from kvraft.core.keys import Keys
 from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import PLACE_ENTRIES
 from kvraft.core.lock_manager import LockManager
-from kvraft.core.results import Ending, LeaseResult, Refused, ReleaseResult, RevokeResult
+from kvraft.core.results import (
+    SKIPPED,
+    Ending,
+    LeaseResult,
+    Refused,
+    ReleaseResult,
+    RenewalResult,
+    RevokeResult,
+)
 from kvraft.core.state import State
 
 
@@ -25,13 +34,19 @@ class Lifetimes:
         self._leases, self._requests = state.leases, state.lock_requests
 
     def renew(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
-        ttl_ms = self._leases.renew(command.lease_id, self._context.cluster_time_ms)
-        if ttl_ms is None:
-            return lease_not_found(command.lease_id)
-        request_id = self._requests.own_request(command.lease_id)
-        if request_id is not None:
+        lease_id = command.lease_id
+        ttl_ms = self._renew(lease_id)
+        return LeaseResult(lease_id, ttl_ms, ttl_ms) if ttl_ms else lease_not_found(lease_id)
+
+    def renew_many(self, command: RenewLeases, skipped: Collection[int]) -> RenewalResult:
+        ttls_ms = [SKIPPED if each in skipped else self._renew(each) for each in command.lease_ids]
+        return RenewalResult(tuple(ttls_ms))
+
+    def _renew(self, lease_id: int) -> int:
+        """Renew a lease, and confirm the lock for which it was created. Return its TTL, or 0."""
+        if (request_id := self._requests.own_request(lease_id)) is not None:
             self._locks.confirm_request(request_id)
-        return LeaseResult(command.lease_id, ttl_ms, ttl_ms)
+        return self._leases.renew(lease_id, self._context.cluster_time_ms) or 0
 
     def revoke(self, command: LeaseRevoke) -> RevokeResult | Refused:
         if command.lease_id not in self._leases:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from kvraft.core.versions import LONG_HISTORY_SINCE
+from kvraft.core.versions import LONG_HISTORY_SINCE, MANY_LEASES_SINCE
 
 REVISION_LEAP = 1 << 32
 """A restore adds this offset to revisions and token counters, so that the restored cluster never
@@ -38,9 +38,13 @@ class ApplyLimits:
     results an entry removes; each command in the entry raises that limit by two.
     """
     leases: int = 20_000
-    """Maximum number of leases that clients have created. Each is renewed about 3 times per TTL."""
+    """Maximum number of leases that clients have created. From cluster version 6 on, the default is
+    the largest allowed value, so that only memory limits the leases.
+    """
     ttl_leases: int = 200_000
-    """Maximum number of keys that were written with `ttl_ms`. Each such key has its own lease."""
+    """Maximum number of keys that were written with `ttl_ms`. Each such key has its own lease.
+    From cluster version 6 on, the default is the largest allowed value.
+    """
     keys_per_lease: int = 10_000
     """Maximum number of keys attached to one lease. This bounds the work of revoking a lease."""
     ttl_min_ms: int = 1_000
@@ -174,14 +178,22 @@ class ApplyLimits:
                 return f"{name}: {least} to {most}, got {value}"
         return replace(self, **values)
 
+    def upgraded(self) -> "ApplyLimits":
+        """Return a copy in which the limits at their old default have that of cluster version 6."""
+        old = ApplyLimits()
+        names = [name for name in _DEFAULTS_OF_6 if getattr(self, name) == getattr(old, name)]
+        return replace(self, **{name: _DEFAULTS_OF_6[name] for name in names})
+
 
 OF_ALL_VERSIONS: tuple[str, ...] = ApplyLimits.__match_args__
 """Names of the limits that have existed since the first release."""
 
 _DAY_MS = 24 * 3_600_000
+LEASES_MAX = 2_000_000_000
+"""A snapshot counts the leases of both kinds in 32 bits. Memory runs out long before."""
 CHANGEABLE = {
-    "leases": (1, 200_000),
-    "ttl_leases": (1, 1_000_000),
+    "leases": (1, LEASES_MAX),
+    "ttl_leases": (1, LEASES_MAX),
     "ttl_max_ms": (_DAY_MS, 30 * _DAY_MS),
     "invariants": (1, 4_000),
     "guards": (1, 4_000),
@@ -202,12 +214,19 @@ enforces these ranges, so changing this table requires a new cluster version.
 """
 LIMITS_SINCE = {"state_bytes": 4}
 """For limits added in later releases, the cluster version that is needed to change them."""
+_MOST_BEFORE_6 = {"leases": 200_000, "ttl_leases": 1_000_000, "history_bytes": 256 << 20}
+_DEFAULTS_OF_6 = {"leases": LEASES_MAX, "ttl_leases": LEASES_MAX}
+
+
+def default_limits(version: int) -> ApplyLimits:
+    """Return the limits of a cluster at a version, unless an operator has changed them."""
+    return ApplyLimits().upgraded() if version >= MANY_LEASES_SINCE else ApplyLimits()
 
 
 def range_of(name: str, version: int) -> tuple[int, int]:
     """Return the allowed range of a changeable limit at a cluster version."""
     least, most = CHANGEABLE[name]
-    return least, 256 << 20 if name == "history_bytes" and version < LONG_HISTORY_SINCE else most
+    return least, most if version >= LONG_HISTORY_SINCE else _MOST_BEFORE_6.get(name, most)
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,6 +298,8 @@ PLACE_ENTRIES = 4
 """Removing a lock request counts as this many keys, plus one per lock, toward the limit on the keys
 that a command may touch. It takes 12 us, whereas deleting a key takes 3 us.
 """
+RENEWED_LEASES = 500
+"""Maximum number of leases in one `RenewLeases` (2 ms to apply, and 10 ms to answer)."""
 
 ETCD_TXN_DEPTH = 32
 """Maximum number of levels in a transaction of etcd's API, counting the outermost one."""
@@ -344,6 +365,8 @@ class Amounts(NamedTuple):
     events: int
     history_bytes: int
     """Estimated memory of the change history, as the limit `history_bytes` counts it."""
+    granted_leases: int = 0
+    """Number of those leases that clients have created."""
 
 
 # -- Bounds of access control. Every replica enforces them, so a change needs a new cluster version.
@@ -376,6 +399,8 @@ USER_NAME_BYTES = 128
 CERTIFICATE_NAME_BYTES = 512
 AUTHORIZED_LEASE_KEYS = 20_000
 """Number of keys and locks on other users' leases that the check of one command may examine."""
+RENEWAL_CHECKED_KEYS = 20_000
+"""Number of keys and locks that the check of one `RenewLeases` may examine."""
 QUOTAS = 1_000
 QUOTA_COUNTED_KEYS = 10_000
 """Number of keys that one log entry measures for new quotas (about 3 ms)."""

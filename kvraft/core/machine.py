@@ -19,8 +19,9 @@ revision, the time, the limits and the caller through an `ApplyContext`.
 | `AccessControl` | users, roles, logins and the audit records |
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import Self
 
@@ -53,6 +54,7 @@ from kvraft.core.commands import (
     RaiseRevision,
     Reason,
     Release,
+    RenewLeases,
     Request,
     Resolve,
     SessionClose,
@@ -106,7 +108,13 @@ from kvraft.core.results import (
 from kvraft.core.rights import AccessDenial, Rights
 from kvraft.core.state import State
 from kvraft.core.validation import invalid
-from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE, keeps_limits
+from kvraft.core.versions import (
+    ACCESS_SINCE,
+    HELD,
+    LIFE_CYCLES_SINCE,
+    MANY_LEASES_SINCE,
+    keeps_limits,
+)
 from kvraft.core.writes import unmet
 
 _OFF, _ON = Mode.OFF, Mode.ON
@@ -243,6 +251,9 @@ class StateMachine:
         match command:
             case LeaseKeepAlive():
                 return self._lifetimes.renew(command)
+            case RenewLeases():
+                skipped = () if self.access.mode is _OFF else self._control.authorizer.skipped
+                return self._lifetimes.renew_many(command, skipped)
             case Release():
                 return self._lifetimes.release(command)
             case Acquire():
@@ -450,6 +461,8 @@ class StateMachine:
         if self.version < LIFE_CYCLES_SINCE <= version:
             self._control.begin_token_deadlines()
             self._separate_ids()
+        if self.version < MANY_LEASES_SINCE <= version:
+            self.limits = self.limits.upgraded()
         self.version = version
 
     def _separate_ids(self) -> None:
@@ -553,6 +566,7 @@ class StateMachine:
             endings=len(self._locks.ended),
             events=len(self._history),
             history_bytes=self._history.size_bytes(self.version),
+            granted_leases=self._leases.granted_count,
         )
 
     def totals(self) -> dict[str, int]:
@@ -720,6 +734,11 @@ class StateMachine:
 
     def has_lease(self, lease_id: int) -> bool:
         return lease_id in self._leases
+
+    def first_expiry_ms(self, lease_ids: Iterable[int]) -> float:
+        """Return the earliest deadline of these leases, which is infinite if none exists."""
+        records = filter(None, map(self._leases.table.get, lease_ids))
+        return min([deadline_ms for _, deadline_ms, _, _ in records], default=inf)
 
     def is_implicit_lease(self, lease_id: int) -> bool:
         """Return whether a live lease was created by a write with `ttl_ms`, and not granted."""

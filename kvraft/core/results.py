@@ -198,6 +198,15 @@ class LeaseResult:
     remaining_ms: int
 
 
+SKIPPED = -1
+
+
+@value
+class RenewalResult:
+    ttls_ms: tuple[int, ...]
+    """For each lease of `RenewLeases`: its TTL, 0 if it does not exist, or `SKIPPED`."""
+
+
 @value
 class RevokeResult:
     """A revoked lease, and the number of keys deleted with it."""
@@ -335,6 +344,7 @@ Result = (
     | Resolved
     | Replayed
     | LeaseResult
+    | RenewalResult
     | RevokeResult
     | AcquireResult
     | ReleaseResult
@@ -574,6 +584,7 @@ _LAYOUTS: dict[int, Form[Any]] = {
     23: layout(LimitsResult, limits=LIMITS),
     24: layout(NameResult, name=TEXT_8),
     29: layout(RevisionResult, revision=INT64),
+    30: layout(RenewalResult, ttls_ms=many(U16, INT64)),
 }
 
 _RESULT_VERSION = 2

@@ -41,6 +41,7 @@ from kvraft.core.commands import (
     Put,
     RaiseRevision,
     Release,
+    RenewLeases,
     Request,
     RequestId,
     Resolve,
@@ -77,6 +78,7 @@ from kvraft.core.limits import (
     MEMBERS_MAX,
     OF_ALL_VERSIONS,
     RAISED_REVISION_MAX,
+    RENEWED_LEASES,
     RequestLimits,
 )
 from kvraft.core.results import Refused
@@ -719,6 +721,8 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             )
         case LeaseKeepAlive():
             return lease_id_refusal(command.lease_id, limits)
+        case RenewLeases():
+            return _renewals(command.lease_ids, limits)
         case SessionOpen():
             return None
         case SessionClose():
@@ -747,6 +751,16 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             return _name(command.name)
         case _:
             assert_never(command)
+
+
+def _renewals(lease_ids: tuple[int, ...], limits: RequestLimits) -> Refused | None:
+    if len(set(lease_ids)) < len(lease_ids):
+        return invalid("lease_ids: each lease may be given only once")
+    return (
+        not_within("lease_ids", len(lease_ids), RENEWED_LEASES)
+        or lease_id_refusal(min(lease_ids), limits)
+        or lease_id_refusal(max(lease_ids), limits)
+    )
 
 
 def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:  # noqa: C901, PLR0911 - one line for each command

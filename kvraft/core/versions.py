@@ -27,6 +27,8 @@ LONG_HISTORY_SINCE = 6
 """The first cluster version whose history counts each value once, is trimmed in large steps, and
 can have any size.
 """
+MANY_LEASES_SINCE = 6
+"""The first cluster version with `RenewLeases`, and in which only memory limits the leases."""
 
 
 HELD = 1 << 15

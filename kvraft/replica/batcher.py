@@ -16,6 +16,7 @@ from kvraft.core.commands import (
     LeaseKeepAlive,
     Outcome,
     Reason,
+    RenewLeases,
     assemble_entry,
     encode_known,
     rebinds,
@@ -50,6 +51,13 @@ def goes_first(command: Command, machine: StateMachine) -> bool:
     because the command that creates the lease may still be queued.
     """
     return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
+
+
+def renewed_by(command: Command) -> tuple[int, ...]:
+    """Return the IDs of the leases that a command without a caller renews."""
+    if isinstance(command, LeaseKeepAlive):
+        return (command.lease_id,)
+    return command.lease_ids if isinstance(command, RenewLeases) else ()
 
 
 def will_queue(command: Command, machine: StateMachine) -> bool:
@@ -181,7 +189,13 @@ class Batcher:
         self._throttle = throttle
         self._unix_ms = unix_ms
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
-        """High-priority commands, such as keepalives, which are proposed before all others."""
+        """High-priority commands, such as keepalives, which are proposed before all others. While
+        other commands wait, they get half of each entry.
+        """
+        self.expiries_ms: dict[_Waiting, float] = {}
+        """For each queued keepalive, the cluster time at which its first lease would expire."""
+        self.stamp_ms = 0
+        """The timestamp of the last proposed entry."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
         self.overloaded: RequestFailure | None = None
@@ -196,7 +210,7 @@ class Batcher:
         self.entries = 0
         self.commands = 0
 
-    def start_term(self, nonce: int) -> None:
+    def start_term(self, nonce: int, cluster_time_ms: int) -> None:
         """Make this leader's first log entry unique, by adding a random number to it.
 
         Nodes compare checksums of that entry to detect diverged logs. For compatibility, the number
@@ -204,8 +218,9 @@ class Batcher:
         """
         encoded, command = encode_known(Attach((nonce,)))
         self._nonce = _Waiting(command, encoded, inf, lambda _: None)
+        self.stamp_ms = cluster_time_ms
 
-    def submit(
+    def submit(  # noqa: C901 - the hot path, where a further call would cost time
         self,
         command: Command,
         deadline: float,
@@ -213,38 +228,55 @@ class Batcher:
         *,
         first: bool = False,
         gather_from: float | None = None,
+        expiry_ms: float = inf,
     ) -> None:
         """Queue a command, or reject it at once if it would wait too long.
 
         `first` puts the command ahead of all normal commands. `gather_from` allows the command to
-        be delayed for batching, until `gather_ms` after the given time.
+        be delayed for batching, until `gather_ms` after the given time. `expiry_ms` is when the
+        first lease that the command renews would expire.
         """
-        ahead, congestion = len(self._first) + len(self._queue), self._congestion
+        ahead, congestion = len(self._queue), self._congestion
+        if urgent := len(self._first):
+            ahead += urgent if first else min(urgent, ahead)
         if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
             beyond = ahead - self._limits.queue_commands
-            if beyond >= self._limits.queue_spare_commands or not (first or may_pass(command)):
+            is_spare = beyond < self._limits.queue_spare_commands and (first or may_pass(command))
+            if not (is_spare or (first and self._has_urgent_room(0))):
                 done(self._refusal(ahead))
                 return
         encoded, command = encode_known(command)
         waiting = _Waiting(command, encoded, deadline, done)
         beyond = self.queue_bytes + waiting.size - self._limits.queue_bytes
-        if beyond > 0 and (
-            beyond > self._limits.queue_spare_bytes or not (first or may_pass(command))
-        ):
-            done(self._refusal(ahead))
-            return
+        if beyond > 0:
+            is_spare = beyond <= self._limits.queue_spare_bytes and (first or may_pass(command))
+            if not (is_spare or (first and self._has_urgent_room(waiting.size))):
+                done(self._refusal(ahead))
+                return
         if self._throttle.lacking and is_slowed(command):
             slowed = self._throttle.admit(len(encoded), deadline, done)
             if slowed is None:
                 return
             waiting = _Waiting(command, encoded, deadline, slowed)
         (self._first if first else self._queue)[waiting] = None
+        if expiry_ms < inf:
+            self.expiries_ms[waiting] = expiry_ms
         if gather_from is None:
             self._may_gather = False
-        elif not ahead:
+        elif not (ahead or urgent):
             self._gather_until = gather_from + self._limits.gather_ms / 1000
         self.deadlines.add(waiting)
         self.queue_bytes += waiting.size
+
+    def _has_urgent_room(self, size: int) -> bool:
+        """Return whether the high-priority commands alone leave room in the queue's reserve. Other
+        commands can use that reserve too, but must not keep out the keepalives.
+        """
+        first, limits = self._first, self._limits
+        return (
+            len(first) < limits.queue_spare_commands
+            and size + sum([each.size for each in first]) <= limits.queue_spare_bytes
+        )
 
     def flush(self, now: float, stamp_ms: int) -> None:
         """Propose the queued commands, up to the limit on entries in flight."""
@@ -312,6 +344,7 @@ class Batcher:
             line = self._first if waiting in self._first else self._queue
             if waiting in line:
                 del line[waiting]
+                self.expiries_ms.pop(waiting, None)
                 self.queue_bytes -= waiting.size
                 waiting.finish(late_unproposed())
             else:
@@ -324,6 +357,7 @@ class Batcher:
         """Fail all unproposed commands with `failure`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
+        self.expiries_ms.clear()
         self._congestion.cleared()
         self._may_gather, self.overloaded = True, None
         for waiting in refused:
@@ -344,26 +378,40 @@ class Batcher:
         return failure
 
     def _take(self, now: float) -> list[_Waiting]:
+        """Take the commands for one entry. Neither queue can starve the other.
+
+        The first command of each queue always fits, even if it is as large as an entry.
+        """
         limits, size, cost = self._limits, 0, 0
         costs = self._costs()
         batch: list[_Waiting] = []
-        while (line := self._first or self._queue) and len(batch) < limits.batch_commands:
-            waiting = next(iter(line))
-            cost += costs.of(waiting.command)
-            size += len(waiting.encoded)
-            if batch and (size > limits.batch_bytes or cost > limits.batch_cost):
-                break
-            del line[waiting]
-            self.queue_bytes -= waiting.size
-            if waiting.deadline <= now:
-                self._finish(waiting, late_unproposed())
-                size -= len(waiting.encoded)
-                continue
-            batch.append(waiting)
+        shares = [(self._queue, 1)]
+        if self._first:
+            shares = [(self._first, 2), *shares, (self._first, 1)]
+        for line, divisor in shares:
+            count, most_cost = -(-limits.batch_commands // divisor), limits.batch_cost // divisor
+            most_bytes = limits.batch_bytes // divisor
+            fitting = 0 if line is self._first else len(batch)
+            while line and len(batch) < count:
+                waiting = next(iter(line))
+                if waiting.deadline > now:
+                    more_cost, more_size = costs.of(waiting.command), len(waiting.encoded)
+                    is_over = size + more_size > most_bytes or cost + more_cost > most_cost
+                    if is_over and len(batch) > fitting:
+                        break
+                    size, cost = size + more_size, cost + more_cost
+                    batch.append(waiting)
+                del line[waiting]
+                self.queue_bytes -= waiting.size
+                if self.expiries_ms:
+                    self.expiries_ms.pop(waiting, None)
+                if waiting.deadline <= now:
+                    self._finish(waiting, late_unproposed())
         return batch
 
     def _propose(self, stamp_ms: int, batch: list[_Waiting], now: float) -> None:
         self.commands += len(batch)
+        self.stamp_ms = stamp_ms
         nonce, self._nonce = self._nonce, None
         if nonce is not None:
             batch = [nonce, *batch]

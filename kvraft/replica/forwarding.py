@@ -375,11 +375,25 @@ class Forwarder:
         return len(self._sent)
 
     def forward(
-        self, leader: str, command: Command, *, now: float, deadline: float, done: Done
+        self,
+        leader: str,
+        command: Command,
+        *,
+        now: float,
+        deadline: float,
+        done: Done,
+        is_urgent: bool = False,
     ) -> None:
-        """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent."""
+        """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent.
+
+        Other commands cannot use up the room for an urgent one, which may overtake them.
+        """
         beyond = len(self._sent) - self._limits.forwarded
-        if beyond >= 0 and (beyond >= self._limits.queue_spare_commands or not may_pass(command)):
+        if (
+            beyond >= 0
+            and not is_urgent
+            and (beyond >= self._limits.queue_spare_commands or not may_pass(command))
+        ):
             text = f"too many forwarded requests are waiting for the leader ({len(self._sent)})"
             done(
                 RequestFailure(
@@ -393,7 +407,10 @@ class Forwarder:
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
         # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
-        if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
+        send = self._consensus.send_to_peer
+        if self._is_broken(leader) or not (
+            send(leader, message, bulk=True) or (is_urgent and send(leader, message))
+        ):
             text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
             done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
             return

@@ -27,9 +27,16 @@ class LeaderState:
     defaults: DefaultsProposer
     reconfiguration: Reconfiguration
 
-    def propose(self, batcher: Batcher, machine: StateMachine, now: float) -> None:
-        """Propose pending commands, and an empty log entry if cluster time has to advance."""
-        stamp_ms = self.clock.advance(now)
+    def propose(
+        self, batcher: Batcher, machine: StateMachine, now: float, expiry_ms: float
+    ) -> None:
+        """Propose pending commands, and an empty log entry if cluster time has to advance.
+
+        `expiry_ms` is the first expiry of a lease whose keepalive is on this node but not queued.
+        """
+        if batcher.expiries_ms:
+            expiry_ms = min(expiry_ms, *batcher.expiries_ms.values())
+        stamp_ms = self.clock.advance(now, max(expiry_ms - 1, batcher.stamp_ms))
         if not machine.cluster_id:
             self.members.step(machine, now)
         elif now >= self.upgrades.poll_at:

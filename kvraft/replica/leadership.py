@@ -1,6 +1,7 @@
 """Background duties of the leader: cluster time, membership records, and leadership transfer."""
 
 from collections.abc import Callable, Mapping
+from math import inf
 
 from kvraft.consensus.interface import Consensus, Hello, NotHandedOver, Role
 from kvraft.core.commands import (
@@ -26,21 +27,41 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done
 # while there is no working leader. Leases and locks never expire earlier than a client expects, for
 # two reasons. Cluster time never runs faster than the leader's clock, and a keepalive gets its
 # timestamp only after the client has sent it.
+#
+# A leader that is behind also pauses cluster time just before the expiry of a lease whose keepalive
+# it has received. It never makes up a pause, because cluster time would then run too fast.
+
+PAUSE_SHARE = 0.1
+"""The share of the leader's time for which it may pause cluster time in the long run."""
 
 
 class ClusterClock:
     """Advances cluster time while this node is the leader."""
 
-    def __init__(self, cluster_time_ms: int, now: float, step_max_ms: int) -> None:
+    def __init__(
+        self, cluster_time_ms: int, now: float, step_max_ms: int, pause_max_ms: int = 0
+    ) -> None:
         """`step_max_ms` is the most that cluster time may advance at once, even after a stall."""
         self._step_max = step_max_ms / 1000.0
+        self._pause_left = self._pause_max = pause_max_ms / 1000.0
         self._seconds = cluster_time_ms / 1000.0
         self._last = now
 
-    def advance(self, now: float) -> int:
-        """Advance and return cluster time in ms. Must be called in every loop iteration."""
-        self._seconds += min(max(now - self._last, 0.0), self._step_max)
+    def advance(self, now: float, until_ms: float = inf) -> int:
+        """Advance and return cluster time in ms. Must be called in every loop iteration.
+
+        The time stops at `until_ms` while the allowance for pauses lasts. It may have passed that
+        value before, but no log entry may have a later timestamp.
+        """
+        step = min(max(now - self._last, 0.0), self._step_max)
+        self._seconds += step
         self._last = now
+        if self._pause_left < self._pause_max:
+            self._pause_left = min(self._pause_left + step * PAUSE_SHARE, self._pause_max)
+        if (excess := self._seconds - (until_ms + 0.5) / 1000) > 0:  # 0.5 survives the rounding
+            pause = min(excess, self._pause_left)
+            self._seconds -= pause
+            self._pause_left -= pause
         return int(self._seconds * 1000)
 
 

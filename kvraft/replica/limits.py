@@ -34,7 +34,7 @@ class ReplicaLimits:
     gather_ms: int = 20
     """Time for which the leader delays keepalives, and requests for a held lock, to batch them with
     other commands. A log entry has as much overhead as a dozen keepalives, so writing one entry per
-    keepalive would be expensive.
+    keepalive would be expensive. For the same time, each node collects keepalives to merge them.
     """
     queue_wait_ms: int = 300
     """Maximum expected wait in the leader's command queue. If the wait would be longer, new
@@ -107,6 +107,10 @@ class ReplicaLimits:
     tick_max_ms: int = 10_000
     """Maximum interval between log entries while leases or lock requests exist. A new leader
     resumes the clock from the last entry, so a longer interval delays expiry after a failover.
+    """
+    time_pause_ms: int = 5_000
+    """Longest time for which the leader pauses cluster time, so that a lease does not expire while
+    its keepalive waits on the leader. The leader regains a tenth of a second of pause per second.
     """
     snapshot_log_bytes: int = 16 << 20
     """Log growth that triggers a snapshot. Half the state size or a quarter of the history is used

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import Protocol, cast
 
@@ -24,6 +25,7 @@ from kvraft.core.commands import (
     Configure,
     Entry,
     HashMarker,
+    LeaseKeepAlive,
     MemberDisk,
     NameCluster,
     Outcome,
@@ -53,6 +55,7 @@ from kvraft.replica.batcher import (
     AppliedBatch,
     Batcher,
     goes_first,
+    renewed_by,
     will_queue,
 )
 from kvraft.replica.catch_up import Throttle, log_room
@@ -74,6 +77,7 @@ from kvraft.replica.forwarding import (
 )
 from kvraft.replica.growth import growth_warnings, unsafe_growth
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
+from kvraft.replica.keepalives import KeepAlives
 from kvraft.replica.leader_state import LeaderState
 from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
 from kvraft.replica.learners import Learners, not_about
@@ -307,6 +311,8 @@ class Replica:
         )
         self._readers = Readers(consensus, limits, self.timings, self.serving)
         self._forwarder = Forwarder(consensus, limits, first_id)
+        renew = partial(self._route, is_renewal=True)
+        self._keepalives = KeepAlives(limits, lambda: self.machine, renew)
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
@@ -323,6 +329,7 @@ class Replica:
             self._throttle,
             self._readers,
             self._forwarder,
+            self._keepalives,
             self.handover,
             self._snapshotter,
             self._hashes,
@@ -343,9 +350,13 @@ class Replica:
         )
         # Make this term's first entry unique. A bootstrap entry already has a random cluster ID.
         if self.machine.cluster_id:
-            self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
+            self._batcher.start_term(
+                consensus.known_peers()[self.name].boot_id, self.machine.cluster_time_ms
+            )
         return LeaderState(
-            ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
+            ClusterClock(
+                self.machine.cluster_time_ms, now, self._election_ms, limits.time_pause_ms
+            ),
             Ticker(limits.tick_max_ms),
             members,
             upgrades,
@@ -374,6 +385,19 @@ class Replica:
         if is_early and (early := too_early(self.consensus, self.machine, command)):
             done(early)
             return
+        bare = command.command if command.__class__ is As else command
+        # A keepalive for an unknown lease stays behind the command that may be creating the lease.
+        if bare.__class__ is LeaseKeepAlive and self.machine.has_lease(bare.lease_id):
+            user = command.caller if isinstance(command, As) else None
+            self._keepalives.add(user, bare.lease_id, deadline, done)
+            self._keepalives.flush(self.now())
+        else:
+            self._route(command, deadline, done)
+
+    def _route(
+        self, command: Command, deadline: float, done: Done, *, is_renewal: bool = False
+    ) -> None:
+        """Pass a valid command to the leader, which may be this node."""
         denied = None if self._has_accepted else self._denied()
         if denied is not None:
             done(denied)
@@ -385,7 +409,12 @@ class Replica:
             done(cast("RequestFailure", opening_refusal(self._confirmations.requiring())))
         else:
             self._forwarder.forward(
-                self.leader, command, now=self.now(), deadline=deadline, done=done
+                self.leader,
+                command,
+                now=self.now(),
+                deadline=deadline,
+                done=done,
+                is_urgent=is_renewal,
             )
 
     def follow_up(self, command: Command, deadline: float, done: Done) -> None:
@@ -602,8 +631,11 @@ class Replica:
         self._has_accepted = False
         if now >= self.retries.due_at:
             self.retries.tick(now)
+        keepalives = self._keepalives
+        if keepalives.ready:
+            keepalives.flush(now)
         if self._leading:
-            self._leading.propose(self._batcher, self.machine, now)
+            self._leading.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
         if self._readers.waiting:
             self._readers.flush()
         is_led = self.leader is not None
@@ -634,7 +666,8 @@ class Replica:
     @property
     def idle(self) -> bool:
         """Whether no command is queued, in flight or forwarded, or waits for a retry."""
-        return self._batcher.idle and self._forwarder.idle and self.retries.idle
+        is_sent = not self._keepalives.ready
+        return is_sent and self._batcher.idle and self._forwarder.idle and self.retries.idle
 
     def counters(self) -> Mapping[str, int]:
         seen = self.contention
@@ -857,7 +890,10 @@ class Replica:
         first = TRAITS[kind].is_urgent and goes_first(bare, machine)
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
-        self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
+        expiry_ms = machine.first_expiry_ms(renewed_by(bare)) if first else inf
+        self._batcher.submit(
+            command, deadline, done, first=first, gather_from=gather_from, expiry_ms=expiry_ms
+        )
         if not self._batcher.may_propose():  # the batcher wakes the loop after the entry in flight
             self._has_accepted = True
         elif not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick

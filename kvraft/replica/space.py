@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from kvraft.core.commands import (
+    Acquire,
     As,
     Command,
     Outcome,
@@ -22,6 +23,8 @@ from kvraft.replica.traits import takes_space
 #
 # Commands that add no data, such as deletes and keepalives, are always accepted.
 
+RESERVED_LOCKS = 20_000
+"""Number of lock requests that a full store accepts, so that clients can lock and then delete."""
 OVERSHOOTING = ("state_bytes", "history_bytes")
 """Limits that normal operation exceeds. The first has its own warning, and the history shrinks."""
 
@@ -58,7 +61,9 @@ class Admission:
                 else RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
             )
         full = self.full(machine)
-        if (full is None and self._has_disk) or not takes_space(command):
+        if (full is None and self._has_disk) or not (
+            takes_space(command) or _is_surplus_lock(command, machine)
+        ):
             return None
         if full is None:
             return denied_by(self._lack_of_disk, Reason.NO_SPACE)
@@ -115,6 +120,13 @@ class Admission:
         return Code.LEADER_DISK_LOW.of(free_bytes=free, needed_bytes=least)
 
 
+def _is_surplus_lock(command: Command, machine: StateMachine) -> bool:
+    """Return whether a command is a new lock request with its own lease, beyond the reserve."""
+    if not isinstance(command, Acquire) or command.ttl_ms is None:
+        return False
+    return machine.place_count >= RESERVED_LOCKS and machine.acquisition(command.key) is None
+
+
 def too_low(command: SetLimits, machine: StateMachine) -> str | None:
     """Return an error message if a new size limit is not above the store's current size."""
     for limit in command.limits:
@@ -137,6 +149,8 @@ EVENT_MEMORY_BYTES = 270
 USUAL_BYTES = 256
 """Assumed average size of a key and its value while the store is empty."""
 LEASE_BYTES, PLACE_BYTES, ENDING_BYTES = 300, 1_500, 250
+GRANTED_LEASE_BYTES = 400
+"""Memory that a granted lease needs beyond `LEASE_BYTES`, for its set of keys and its owner."""
 SMALL_ENTRY_FACTOR = 5
 """A log entry with one small command takes this many times its payload size in memory."""
 SPARE_SHARE = 16
@@ -226,6 +240,7 @@ def contents_bytes(amounts: Amounts) -> int:
         amounts.state_bytes
         + KEY_BYTES * amounts.keys
         + LEASE_BYTES * amounts.leases
+        + GRANTED_LEASE_BYTES * amounts.granted_leases
         + PLACE_BYTES * amounts.places
         + ENDING_BYTES * amounts.endings
         + amounts.outcome_bytes

@@ -1,6 +1,7 @@
 """Properties of each command type for the leader: its cost, its use of space, and its priority."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple, get_args
 
 from kvraft.core.access_commands import AccessCommand, Caller, LoginCommand
@@ -30,6 +31,7 @@ from kvraft.core.commands import (
     Put,
     RaiseRevision,
     Release,
+    RenewLeases,
     Request,
     Resolve,
     SessionClose,
@@ -51,6 +53,7 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
+from kvraft.core.limits import RENEWAL_CHECKED_KEYS
 from kvraft.core.machine import StateMachine
 
 # -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
@@ -68,6 +71,8 @@ NAMES_A_COST = 16
 """Number of lock queue insertions or removals that take as long as one put (0.2 ms)."""
 PLACES_A_COST = 40
 """Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
+RENEWALS_A_COST = 8
+"""Number of leases that take as long to renew and to answer for as one put (0.2 ms)."""
 STEPS_A_COST = 200
 """Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
 CHECKED_KEYS_A_COST = 500
@@ -158,6 +163,15 @@ class EntryCosts:
 
     def attach(self, command: Attach) -> int:
         return 1 + len(command.places) // PLACES_A_COST
+
+    def renewals(self, command: RenewLeases) -> int:
+        """Return the cost of renewing leases, including the check of the caller's rights."""
+        cost = 1 + len(command.lease_ids) // RENEWALS_A_COST
+        if self._caller is None:
+            return cost
+        checked = partial(self._machine.checked_keys, self._caller, attaches=False)
+        keys = min(sum(map(checked, command.lease_ids)), RENEWAL_CHECKED_KEYS)
+        return cost + keys // CHECKED_KEYS_A_COST
 
     def _condition(self, condition: Condition | None) -> int:
         """Return the cost of evaluating a condition, counting JSON parsing once per key."""
@@ -255,6 +269,7 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     GuardPrefix: Traits(takes_space=_is_set),
     LeaseGrant: Traits("grant", takes_space=True),
     LeaseKeepAlive: Traits("keep_alive", passes=True, is_urgent=True),
+    RenewLeases: Traits(passes=True, is_urgent=True, cost=EntryCosts.renewals),
     LeaseRevoke: Traits("revoke", passes=True, cost=EntryCosts.end_lease),
     Acquire: Traits("acquire", cost=EntryCosts.acquire),
     Attach: Traits(passes=True, is_urgent=True, cost=EntryCosts.attach),

@@ -41,6 +41,7 @@ from kvraft.core.commands import (
     LeaseKeepAlive,
     Put,
     RaiseRevision,
+    RenewLeases,
     Request,
     SessionOpen,
     SessionRequestId,
@@ -109,6 +110,7 @@ def life_cycle_log():
         (As(ADA, Request(DeleteUser("carl"), None, KeyRequestId(b"d"))),),
         (As(BOB, RaiseRevision(1 << 41)), As(ADA, RaiseRevision(1 << 40))),
         (As(ADA, RaiseRevision(1)), As(ADA, Put(b"after the gap", b""))),
+        (As(ALICE, RenewLeases((9, 10, 99))),),
     )
 
 

@@ -38,6 +38,7 @@ SMALL_PIECES = {
             ("access_changes", "REMOVED_TOKENS_PER_ENTRY", 1),
             ("access_changes", "CREDENTIALS_PER_USER", 4),
             ("access_control", "NAMED_LEASES", 1),
+            ("authorization", "RENEWAL_CHECKED_KEYS", 3),
             ("logins", "LOGINS", 3),
             ("logins", "LOGINS_PER_USER", 3),
             ("logins", "RESERVED_LOGINS", 1),

@@ -115,6 +115,12 @@ class Traffic(LockTraffic):
         self.model = model
         self.sent = deque(maxlen=12)
 
+    def renewal(self):
+        lease_ids = {self.lease_id(), self.lease_id(), self.place_lease() or self.lease_id()}
+        merged = c.RenewLeases(tuple(lease_ids))
+        may_merge = self.model and self.model.version >= c.version_of(merged)
+        return merged if may_merge and len(lease_ids) > 1 else c.LeaseKeepAlive(lease_ids.pop())
+
     def command(self, random):
         self.random = random
         roll = random.random()
@@ -125,7 +131,7 @@ class Traffic(LockTraffic):
         if roll < 0.84:
             return self.request(self.mutation())
         if roll < 0.87:
-            return c.LeaseKeepAlive(self.lease_id())
+            return self.renewal()
         if roll < 0.91:
             return c.Resolve(self.identity())
         if roll < 0.95:

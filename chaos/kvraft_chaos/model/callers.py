@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from kvraft.core import commands as c
+from kvraft.core import limits
 from kvraft.core.access_commands import NODE, Verb
 from kvraft.core.commands import Reason
 from kvraft.core.results import PutResult, Replayed, Resolved, Result, TxnResult
@@ -34,9 +35,12 @@ def _permit(condition: object) -> None:
 class Callers(Etcd):
     """Decides whether the present caller may run a command. The methods ignore the mode."""
 
+    skipped: set[int]
+    """The leases of the present command that its caller may not renew."""
+
     def authorize(self, wrapped: c.Command) -> list[Claim]:
         """Raise Refusal if the command is denied. Return the changes of owners that it causes."""
-        caller = self.caller
+        caller, self.skipped = self.caller, set()
         if not isinstance(wrapped, c.As) and isinstance(wrapped, OF_NODES):
             return []
         if caller is None or not isinstance(wrapped, c.As):
@@ -63,11 +67,28 @@ class Callers(Etcd):
                 self._renew_own(caller, lease_id)
             case c.LeaseKeepAlive(lease_id) | c.LeaseRevoke(lease_id):
                 claims += self._use_lease(caller, lease_id, attaches=False)
+            case c.RenewLeases(lease_ids) if not caller.is_admin:
+                claims += self._use_leases(caller, [it for it in lease_ids if it in self.leases])
             case c.Acquire() | c.Confirm():
                 claims += self._use_place(caller, self.place_of(part.key), ends_lease=False)
             case c.Release():
                 _permit(any(grant.verb in (Verb.LOCK, Verb.ADMIN) for grant in caller.grants))
                 claims += self._use_place(caller, self.released(part), ends_lease=part.end_lease)
+        return claims
+
+    def _use_leases(self, caller: Principal, lease_ids: list[int]) -> list[Claim]:
+        """Check each lease as a keepalive would, and note those that are denied or unchecked."""
+        claims, checked = [], 0
+        for lease_id in lease_ids:
+            size = len(self.keys_of(lease_id)) + sum(
+                len(it.names) for it in self.places_of(lease_id)
+            )
+            try:
+                _permit(checked + size <= limits.RENEWAL_CHECKED_KEYS)
+                checked += size
+                claims += self._use_property(caller, c.LeaseKeepAlive(lease_id))
+            except Refusal:
+                self.skipped.add(lease_id)
         return claims
 
     def _is_creator(self, caller: Principal, lease_id: int) -> bool:

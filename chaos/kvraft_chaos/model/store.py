@@ -14,13 +14,14 @@ from kvraft.core.access_commands import NODE, AccessCommand, AddLogin, EndLogin,
 from kvraft.core.commands import Reason
 from kvraft.core.conditions import Condition
 from kvraft.core.history import Cause
-from kvraft.core.limits import REVISION_LEAP
+from kvraft.core.limits import LEASES_MAX, REVISION_LEAP
 from kvraft.core.results import (
     LimitsResult,
     MarkerResult,
     MemberResult,
     NameResult,
     Refused,
+    RenewalResult,
     Replayed,
     Resolved,
     Result,
@@ -60,6 +61,7 @@ class Model(Accounts):
         self.postpone_grants()
         if self.version < LIFE_CYCLES_SINCE <= self.next_version:
             self.time_tokens()
+            self.lift_lease_limits()
             self.separate_ids()
         if self.version != self.next_version:
             self.version, kept = self.next_version, self.history[self.forgotten :]
@@ -180,6 +182,7 @@ class Model(Accounts):
             c.SetInvariant: self.set_invariant,
             c.LeaseGrant: self.grant,
             c.LeaseKeepAlive: self.keep_alive,
+            c.RenewLeases: self.renew_leases,
             c.LeaseRevoke: self.revoke,
             c.Acquire: self.acquire,
             c.Attach: self.attach,
@@ -205,7 +208,24 @@ class Model(Accounts):
         }
         return by_type[type(command)](command)
 
+    def renew_leases(self, command: c.RenewLeases) -> RenewalResult:
+        """Renew each lease that exists and that the caller may renew."""
+        ttls = dict.fromkeys(command.lease_ids, 0)
+        for lease_id in ttls.keys() & self.leases.keys():
+            is_skipped = self.access.mode != Mode.OFF and lease_id in self.skipped
+            ttls[lease_id] = (
+                -1 if is_skipped else self.keep_alive(c.LeaseKeepAlive(lease_id)).ttl_ms
+            )
+        return RenewalResult(tuple(ttls.values()))
+
     # -- The cluster
+
+    def lift_lease_limits(self) -> None:
+        """At the upgrade to version 6, lift the limits on leases that are at their old default."""
+        if self.limits.leases == 20_000:
+            self.limits = replace(self.limits, leases=LEASES_MAX)
+        if self.limits.ttl_leases == 200_000:
+            self.limits = replace(self.limits, ttl_leases=LEASES_MAX)
 
     def bootstrap(self, command: c.Bootstrap) -> MemberResult:
         """Bootstrap the cluster. Later bootstrap commands have no effect."""

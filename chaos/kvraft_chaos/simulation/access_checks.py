@@ -65,7 +65,7 @@ class AccessChecks:
                 self._secrets |= {Caller(name, it.credential_id): it.secret for it in user.proofs}
             self._count("rights_changes")
             self._known += 1
-        for command, result in zip(applied.entry.commands, applied.results, strict=True):
+        for _, command, result in applied.executed():
             senders = self._senders.get(bare(command))
             if senders is None or not isinstance(command, As) or command.caller == NODE:
                 continue

@@ -2,11 +2,12 @@
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvraft.core.commands import (
     Acquire,
+    As,
     Command,
     CompareAndSet,
     Confirm,
@@ -18,6 +19,7 @@ from kvraft.core.commands import (
     Put,
     Reason,
     Release,
+    RenewLeases,
     Request,
     Resolve,
     Txn,
@@ -27,11 +29,14 @@ from kvraft.core.commands import (
 from kvraft.core.frozen import state_hash
 from kvraft.core.history import Revision
 from kvraft.core.layouts import value
+from kvraft.core.leases import lease_not_found
 from kvraft.core.locks import LockChange
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import (
+    LeaseResult,
     OperationResult,
     Refused,
+    RenewalResult,
     Replayed,
     Result,
     TxnResult,
@@ -79,6 +84,30 @@ class AppliedEntry:
     cluster_time_ms: int
     identities: int
     """Number of uniquely numbered test writes in the log, up to and including this entry."""
+
+    def executed(self) -> Iterator[tuple[int, Command, Result]]:
+        """Yield each command with its position and result, and a renewal's single keepalives."""
+        for position, (command, result) in enumerate(
+            zip(self.entry.commands, self.results, strict=True)
+        ):
+            yield position, command, result
+            if not isinstance(renewal := unwrapped(command), RenewLeases):
+                continue
+            for number, lease_id in enumerate(renewal.lease_ids):
+                own, single = result, LeaseKeepAlive(lease_id)
+                if isinstance(result, RenewalResult):
+                    if (ttl_ms := result.ttls_ms[number]) < 0:
+                        continue
+                    own = (
+                        LeaseResult(lease_id, ttl_ms, ttl_ms)
+                        if ttl_ms
+                        else lease_not_found(lease_id)
+                    )
+                yield (
+                    position,
+                    As(command.caller, single) if isinstance(command, As) else single,
+                    own,
+                )
 
 
 class AppliedLog:
@@ -156,9 +185,7 @@ class AppliedLog:
         self.revision = machine.revision
         self.indexes.append(index)
         self.applied.update(
-            each
-            for each, result in zip(entry.commands, batch.results, strict=True)
-            if not is_repeated(each, result)
+            each for _, each, result in applied.executed() if not is_repeated(each, result)
         )
         for listener in self.listeners:
             listener(applied)
@@ -201,9 +228,7 @@ class AppliedLog:
     def check_answer(self, command: Command, index: int, result: Result, asked: int) -> None:
         """Check that a response matches a log entry that was applied after the request was sent."""
         applied = self.at.get(index)
-        if applied is None or (command, result) not in zip(
-            applied.entry.commands, applied.results, strict=True
-        ):
+        if applied is None or (command, result) not in (each[1:] for each in applied.executed()):
             self.report("wrong-answer", f"entry {index} does not answer {command} by {result}")
         elif applied.moment < asked:
             self.report("wrong-answer", f"{command} was applied at {index} before it was asked")
@@ -247,6 +272,10 @@ def identities_of(entry: Entry) -> list[int]:
 
 
 _REPEATED = (LeaseKeepAlive, Resolve, Acquire, Confirm, Release, GuardPrefix)
+
+
+def _may_repeat(command: Command) -> bool:
+    return isinstance(command, _REPEATED) or isinstance(unwrapped(command), LeaseKeepAlive)
 
 
 @dataclass(slots=True, eq=False)
@@ -326,7 +355,8 @@ class MutationTally:
         answered = Counter(self.answered)
         for command, owed in answered.items():
             is_identified = isinstance(command, Request) and command.identity is not None
-            self._check_count(command, 1 if is_identified else owed)
+            may_share = isinstance(unwrapped(command), LeaseKeepAlive)  # nodes merge keepalives
+            self._check_count(command, 1 if is_identified or may_share else owed)
         for command in {**self.unknown, **self.refused}:
             if command not in answered:
                 self._check_count(command, 0)
@@ -338,7 +368,7 @@ class MutationTally:
         unknown, refused = self.unknown[command], self.refused[command]
         if count < owed:
             report("acknowledged-write-lost", f"{command}: {owed} answers, {count} in the log")
-        elif count > owed + unknown and not isinstance(command, _REPEATED):
+        elif count > owed + unknown and not _may_repeat(command):
             kind = "refused-but-applied" if refused else "applied-twice"
             detail = f"{count} in the log, {owed} answered, {unknown} unknown, {refused} refused"
             report(kind, f"{command}: {detail}")

@@ -30,7 +30,14 @@ from kvraft.core.commands import (
     SetInvariant,
     SetLimits,
 )
-from kvraft.core.limits import CHANGEABLE, LIMITS_SINCE, ApplyLimits, RequestLimits, range_of
+from kvraft.core.limits import (
+    CHANGEABLE,
+    LIMITS_SINCE,
+    ApplyLimits,
+    RequestLimits,
+    default_limits,
+    range_of,
+)
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import (
     admitted,
@@ -355,8 +362,9 @@ class ClusterService:
         return await self.calls.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
-        usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
         machine = self._node.machine
+        defaults = default_limits(machine.version)
+        usual = asdict(replace(defaults, state_bytes=RequestLimits().state_bytes))
         usual["history_bytes"], use = machine.limits.default_history_bytes, machine.usage()
         for name in CHANGEABLE:
             least, most = range_of(name, machine.version)

@@ -211,12 +211,12 @@ def test_commands_that_do_not_fit_into_one_entry_are_in_the_next(make_rig, kind)
     rig = make_rig(limits=replace(ReplicaLimits(), batch_cost=2))
     rig.bootstrap()
     rig.lead()
-    for command in (acquire(b"holder"), LeaseGrant(60_000, 7)):
+    for command in (acquire(b"holder"), *(LeaseGrant(60_000, 7 + n) for n in range(6))):
         rig.submit(command)
         rig.tick()
         rig.consensus.commit()
     for number in range(6):
-        rig.submit(acquire(b"a%d" % number) if kind == "acquire" else LeaseKeepAlive(7))
+        rig.submit(acquire(b"a%d" % number) if kind == "acquire" else LeaseKeepAlive(7 + number))
     rig.tick()
     assert sizes(rig) == []
     rig.tick(GATHER_S)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.commands import (
+    Acquire,
     Delete,
     LeaseGrant,
     LeaseKeepAlive,
@@ -16,6 +17,7 @@ from kvraft.core.commands import (
     SetLimits,
 )
 from kvraft.core.limits import Amounts, ApplyLimits
+from kvraft.replica import space
 from kvraft.replica.limits import LOG_TAIL_BYTES, ReplicaLimits, limits_within, log_tail_bytes
 from kvraft.replica.space import history_bytes
 
@@ -69,6 +71,29 @@ def test_commands_that_free_memory_or_renew_leases_continue(rig):
     assert rig.submit(LeaseGrant(1000))[0].reason is Reason.NO_SPACE
     for command in (Delete(b"k"), LeaseKeepAlive(1), LeaseRevoke(1)):
         assert rig.submit(command) == []
+
+
+def test_leases_count_toward_memory(rig):
+    memory, machine = rig.replica.admission.memory, rig.replica.machine
+    before = memory.needed_bytes(machine, 0)
+    rig.submit(LeaseGrant(60_000))
+    rig.tick()
+    rig.consensus.commit()
+
+    assert memory.needed_bytes(machine, 0) - before == 700
+
+
+def test_a_full_store_accepts_only_a_reserve_of_locks_with_leases_of_their_own(rig, monkeypatch):
+    monkeypatch.setattr(space, "RESERVED_LOCKS", 1)
+    tell(rig, n2=100)
+    first = Acquire(b"first", (b"a",), ttl_ms=60_000)
+    outcome = rig.submit(first)
+    rig.tick()
+    rig.consensus.commit()
+
+    assert outcome[0].result.fences
+    assert rig.submit(Acquire(b"second", (b"b",), ttl_ms=60_000))[0].reason is Reason.NO_SPACE
+    assert rig.submit(first) == [], "a retry needs no space"
 
 
 @pytest.mark.parametrize(

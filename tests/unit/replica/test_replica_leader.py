@@ -69,20 +69,20 @@ def test_a_second_entry_may_be_in_flight_beside_a_lone_command(rig):
     assert [len(entry.commands) for entry in rig.consensus.entries()] == [1]
 
 
-def granted(rig):
-    rig.submit(LeaseGrant(60_000, 7))
+def granted(rig, lease_id=7):
+    rig.submit(LeaseGrant(60_000, lease_id))
     rig.tick()
     rig.consensus.commit()
-    return LeaseKeepAlive(7)
+    return LeaseKeepAlive(lease_id)
 
 
 def test_renewals_alone_are_batched(rig):
-    renewal = granted(rig)
+    renewal, other = granted(rig), granted(rig, 8)
     rig.submit(renewal)
     rig.tick()
     assert not rig.consensus.entries()
 
-    rig.submit(renewal)
+    rig.submit(other)
     rig.tick(ReplicaLimits().gather_ms / 1000)
     assert [len(entry.commands) for entry in rig.consensus.entries()] == [2]
 
@@ -98,9 +98,8 @@ def test_a_full_entry_of_renewals_is_proposed_at_once(make_rig):
     rig = make_rig(limits=ReplicaLimits(batch_commands=3))
     rig.bootstrap()
     rig.lead()
-    renewal = granted(rig)
-    for _ in range(3):
-        rig.submit(renewal)
+    for request_id in (1, 2, 3):
+        rig.submit(Attach((request_id,)))
     rig.tick()
     assert [len(entry.commands) for entry in rig.consensus.entries()] == [3]
 

@@ -98,8 +98,8 @@ class EtcdChecks:
     def _on_applied(self, applied: AppliedEntry) -> None:
         model, state = self.model, len(self._states)
         self._states.append(_State(model.readable, dict(model.leases)))
-        columns = applied.entry.commands, applied.results, applied.revisions, model.etcd_steps
-        for wrapped, result, revision, steps in zip(*columns, strict=True):
+        for position, wrapped, result in applied.executed():
+            revision, steps = applied.revisions[position], model.etcd_steps[position]
             if isinstance(result, Resolved) and isinstance(result.result, EtcdResult):
                 self.count("etcd_results_recovered")
             if (account := self._accounts.get(command := bare(wrapped))) is None:

@@ -107,8 +107,8 @@ def cluster_time_backwards_after_failover() -> Patch:
     """Bug: a new leader restarts log timestamps at zero, so the cluster's clock runs backwards."""
     start, apply = ClusterClock.__init__, StateMachine.apply
 
-    def from_nothing(self: ClusterClock, _: int, now: float, step_max_ms: int) -> None:
-        start(self, 0, now, step_max_ms)
+    def from_nothing(self: ClusterClock, _: int, now: float, *limits_ms: int) -> None:
+        start(self, 0, now, *limits_ms)
 
     def as_it_comes(self: StateMachine, index: int, entry: Entry) -> list[Result]:
         if entry.stamp_ms is not None:

@@ -56,6 +56,7 @@ BEFORE_RESTART: tuple[tuple[Secret, c.Command], ...] = (
     (BOB, c.Request(PUT, identity=c.KeyRequestId(b"shared"))),
     (ANN, c.LeaseGrant(60_000, 7)),
     (BOB, c.LeaseKeepAlive(7)),
+    (BOB, c.RenewLeases((7, 8))),
     (ADMIN, SetQuota(b"", max_keys=2)),
     (BOB, EtcdTxn((), (EtcdPut(b"b", b"1"),))),
     (ADMIN, ChangeRole(ANN, revoke=(WRITE,))),

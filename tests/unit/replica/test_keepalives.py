@@ -1,0 +1,258 @@
+"""Merged keepalives, their share of the log, and the pause of cluster time that protects them."""
+
+from dataclasses import replace
+
+import pytest
+from core_access import ADA, ALICE, BOB, SETUP
+from core_states import knowing
+
+from kvraft.core.access_commands import Mode, SetAccess
+from kvraft.core.commands import (
+    As,
+    Attach,
+    DeleteRange,
+    Entry,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    Outcome,
+    Put,
+    Reason,
+    RenewLeases,
+    Upgrade,
+    encode_entry,
+)
+from kvraft.core.limits import RENEWED_LEASES
+from kvraft.core.results import LeaseResult, RenewalResult
+from kvraft.replica.forwarding import ForwardReply, decode, encode
+from kvraft.replica.leadership import PAUSE_SHARE, ClusterClock
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer
+
+TTL_MS = 2_000
+GATHER_S = ReplicaLimits().gather_ms / 1000 + 0.001
+
+
+def applied(rig, *commands):
+    rig.consensus.applied_index += 1
+    payload = encode_entry(Entry(None, commands))
+    return rig.replica.apply(rig.consensus.applied_index, payload).results
+
+
+def with_leases(rig, count, version=6):
+    applied(rig, *knowing(version), Upgrade(version))
+    applied(rig, *(LeaseGrant(TTL_MS, number) for number in range(1, count + 1)))
+    return rig
+
+
+def keep(rig, *lease_ids, caller=None):
+    commands = map(LeaseKeepAlive, lease_ids)
+    return [rig.submit(As(caller, each) if caller else each) for each in commands]
+
+
+def proposed(rig):
+    wanted = (As, LeaseKeepAlive, RenewLeases, Put, DeleteRange)
+    entries = rig.consensus.entries()
+    return [each for entry in entries for each in entry.commands if isinstance(each, wanted)]
+
+
+def settle(rig, rounds=6):
+    """Commit what is proposed in the next few timer ticks, and return those commands."""
+    commands = []
+    for _ in range(rounds):
+        rig.tick(GATHER_S)
+        commands += proposed(rig)
+        rig.consensus.commit()
+    return commands
+
+
+def forwarded(rig):
+    messages = [decode(payload) for _, payload in rig.consensus.sent]
+    return [each for each in messages if hasattr(each, "command")]
+
+
+def renewed(lease_id):
+    return LeaseResult(lease_id, TTL_MS, TTL_MS)
+
+
+# -- Merging
+
+
+def test_one_command_renews_many_leases_and_each_keepalive_gets_its_own_result(rig):
+    with_leases(rig, 4)
+    outcomes = keep(rig, 1, 2, 3, 3, 4)
+    applied(rig, LeaseRevoke(4))
+    assert not any(outcomes), "nothing is acknowledged before its commit"
+    assert settle(rig) == [LeaseKeepAlive(1), RenewLeases((2, 3, 4))]
+    *results, gone = [each.result for (each,) in outcomes]
+    assert (results, gone.reason) == (list(map(renewed, (1, 2, 3, 3))), Reason.LEASE_NOT_FOUND)
+
+
+def test_an_older_cluster_gets_one_command_for_each_lease(rig):
+    with_leases(rig, 3, version=5)
+    outcomes = keep(rig, 1, 2, 3, 3, 2)
+    assert settle(rig, 2) == list(map(LeaseKeepAlive, (1, 2, 3)))
+    assert [each.result for (each,) in outcomes] == list(map(renewed, (1, 2, 3, 3, 2)))
+
+
+def test_repeats_of_a_renewal_in_flight_share_one_later_renewal(follower):
+    with_leases(follower, 2)
+    (first,) = keep(follower, 1)
+    repeats = []
+    for _ in range(10):
+        repeats += keep(follower, 1)
+        follower.tick(GATHER_S)
+    keep(follower, 2)
+    follower.tick(GATHER_S)
+    sent = forwarded(follower)
+    assert [each.command for each in sent] == [LeaseKeepAlive(1), LeaseKeepAlive(2)]
+    reply = ForwardReply(sent[0].request_id, Answer(renewed(1), 1, 9))
+    follower.replica.on_peer_message("n2", encode(reply))
+    follower.tick(GATHER_S)
+    assert (len(first), any(repeats)) == (1, False)
+    (again,) = forwarded(follower)[2:]
+    reply = ForwardReply(again.request_id, Answer(renewed(1), 1, 10))
+    follower.replica.on_peer_message("n2", encode(reply))
+    assert [each.index for (each,) in repeats] == [10] * 10
+
+
+def test_a_command_has_a_bounded_number_of_leases(follower):
+    with_leases(follower, RENEWED_LEASES + 3)
+    keep(follower, *range(1, RENEWED_LEASES + 4))
+    follower.tick(GATHER_S)
+    _, *merged = forwarded(follower)
+    assert [len(each.command.lease_ids) for each in merged] == [RENEWED_LEASES, 2]
+
+
+def test_each_merged_keepalive_keeps_its_own_deadline(follower):
+    with_leases(follower, 3)
+    keep(follower, 1)
+    hurried, (patient,) = [], keep(follower, 3)
+    follower.replica.submit(LeaseKeepAlive(2), follower.runtime.time + 0.1, hurried.append)
+    follower.tick(GATHER_S)
+    follower.tick(0.2)
+    assert [(it.reason, it.outcome) for it in hurried] == [(Reason.DEADLINE, Outcome.UNKNOWN)]
+    answer = Answer(RenewalResult((TTL_MS, TTL_MS)), 1, 9)
+    reply = ForwardReply(forwarded(follower)[-1].request_id, answer)
+    follower.replica.on_peer_message("n2", encode(reply))
+    assert (len(hurried), patient[0].result) == (1, renewed(3))
+
+
+def test_a_failure_reaches_every_keepalive_and_blocks_no_later_one(follower):
+    with_leases(follower, 3)
+    outcomes = keep(follower, 1, 2, 3)
+    follower.tick(GATHER_S)
+    follower.replica.on_peer_lost("n2")
+    assert [each.outcome for (each,) in outcomes] == [Outcome.UNKNOWN] * 3
+    assert follower.replica.idle
+    keep(follower, 2, 3)
+    assert not follower.replica.idle
+    follower.tick(GATHER_S)
+    assert forwarded(follower)[-1].command == RenewLeases((2, 3))
+
+
+@pytest.mark.parametrize("mode", [Mode.ON, Mode.DRY_RUN])
+def test_each_keepalive_is_authorized_for_its_own_caller(rig, mode):
+    with_leases(rig, 0)
+    applied(rig, *SETUP, As(ADA, SetAccess(mode)))
+    owners = {1: ALICE, 2: ALICE, 3: BOB, 4: BOB}
+    applied(rig, *(As(user, LeaseGrant(TTL_MS, number)) for number, user in owners.items()))
+    own = keep(rig, 1, 2, caller=ALICE) + keep(rig, 3, 4, caller=BOB)
+    (foreign,), (anonymous,) = keep(rig, 2, caller=BOB), keep(rig, 2)
+    assert As(BOB, RenewLeases((3, 4, 2))) in settle(rig)
+    assert [(it.result, it.denial) for (it,) in own] == [(renewed(n), None) for n in owners]
+    reasons = [each.denial.refused.reason for each in foreign + anonymous]
+    assert reasons == [Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED]
+    for each in foreign + anonymous:
+        assert each.result == (each.denial.refused if mode is Mode.ON else renewed(2))
+
+
+# -- Neither keepalives nor other commands starve
+
+
+@pytest.mark.parametrize("write", [Put(b"k", b"v"), DeleteRange(b"a", b"b")], ids=type)
+def test_a_backlog_of_keepalives_leaves_room_for_writes_in_every_entry(rig, write):
+    with_leases(rig, 3_000, version=5)
+    keep(rig, *range(1, 3_001))
+    rig.tick(GATHER_S)
+    outcomes = [rig.submit(write) for _ in range(3)]
+    commands = settle(rig, 4)
+    assert all(isinstance(each, Answer) for (each,) in outcomes)
+    assert 3 * 128 <= len(commands) - 3 < 3_000
+
+
+def test_a_backlog_of_keepalives_does_not_get_writes_refused(rig):
+    for number in range(ReplicaLimits().queue_burst + 1):
+        rig.submit(Attach((number + 1,)))
+    assert rig.submit(Put(b"k", b"v")) == []
+
+
+def test_commands_that_fill_the_spare_room_do_not_keep_out_keepalives(make_rig):
+    rig = make_rig(limits=replace(ReplicaLimits(), queue_commands=4, queue_spare_commands=4))
+    rig.bootstrap()
+    rig.lead()
+    with_leases(rig, 1)
+    *_, (refused,) = [rig.submit(LeaseRevoke(99)) for _ in range(9)]
+    (outcome,) = keep(rig, 1)
+    settle(rig)
+    assert (refused.reason, outcome[0].result) == (Reason.OVERLOAD, renewed(1))
+
+
+def test_a_follower_forwards_keepalives_although_writes_fill_its_limits(make_rig):
+    rig = make_rig(limits=replace(ReplicaLimits(), forwarded=2, queue_spare_commands=2))
+    rig.bootstrap()
+    rig.replica.on_following("n2", 1, "heard n2")
+    with_leases(rig, 1)
+    *_, (refused,) = [rig.submit(LeaseRevoke(99)) for _ in range(5)]
+    rig.consensus.full = True
+    assert (refused.reason, keep(rig, 1)) == (Reason.OVERLOAD, [[]])
+    assert forwarded(rig)[-1].command == LeaseKeepAlive(1)
+
+
+# -- The pause of cluster time
+
+
+def stall(rig, seconds):
+    """Let time pass while an entry in flight keeps the leader from proposing another."""
+    rig.submit(Put(b"a", b""))
+    rig.submit(Put(b"b", b""))
+    rig.tick()
+    outcomes = keep(rig, 1, 2, 3)
+    for _ in range(round(seconds * 10)):
+        rig.tick(0.1)
+    return outcomes
+
+
+@pytest.mark.parametrize("version", [5, 6])
+def test_a_lease_does_not_expire_while_its_keepalive_waits_on_the_leader(rig, version):
+    with_leases(rig, 4, version)
+    outcomes, machine = stall(rig, 4.0), rig.replica.machine
+    settle(rig, 2)
+    assert [each.result for (each,) in outcomes] == list(map(renewed, (1, 2, 3)))
+    settle(rig)
+    assert not machine.has_lease(4), "the pause ends with the renewal"
+    for _ in range(18):
+        rig.tick(0.1)
+        rig.consensus.commit()
+    assert machine.has_lease(1), "the pause is not made up"
+    rig.tick(0.1)
+    settle(rig)
+    assert not machine.has_lease(1)
+
+
+def test_the_pause_is_bounded(make_rig):
+    rig = make_rig(limits=replace(ReplicaLimits(), time_pause_ms=500))
+    rig.bootstrap()
+    rig.lead()
+    outcomes = stall(with_leases(rig, 3), 4.0)
+    settle(rig)
+    assert [each.result.reason for (each,) in outcomes] == [Reason.LEASE_NOT_FOUND] * 3
+
+
+def test_pauses_take_a_bounded_share_of_the_time_and_never_turn_it_back():
+    clock = ClusterClock(1_000, 0.0, step_max_ms=500, pause_max_ms=5_000)
+    stamps = [clock.advance(tenth / 10, 1_000) for tenth in range(1, 1_001)]
+    assert stamps == sorted(stamps)
+    assert stamps[49] == 1_000
+    assert stamps[-1] - 1_000 == pytest.approx(100_000 * (1 - PAUSE_SHARE) - 5_000, abs=20)
+    assert clock.advance(100.1) - stamps[-1] == pytest.approx(100, abs=1)
