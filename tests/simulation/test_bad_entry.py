@@ -58,6 +58,7 @@ from kvraft.core.commands import (
     Put,
     RaiseRevision,
     Release,
+    RenewLeases,
     Request,
     Resolve,
     SessionClose,
@@ -110,6 +111,7 @@ BAD = (
     HashMarker(77),
     Upgrade(1),
     SetLimits((Limit("leases", 1_000),)),
+    RenewLeases((77, 78)),
     NameCluster("bad"),
     RaiseRevision(77),
     SetDefaults(32 << 20),
@@ -150,11 +152,12 @@ def test_there_is_a_command_of_each_kind():
 def bug(bad, only_on=None):
     """While it is active, no node can apply this command, or one node cannot."""
     with ExitStack() as stack:
-        for name in ("_execute", "_mutate"):
+        for name in ("_execute", "_decide"):
             works = getattr(StateMachine, name)
 
             def fails(machine, *given, works=works):
-                if given[-1] == bad and (only_on is None or machine is only_on.ledger.machine):
+                command = getattr(given[-1], "mutation", given[-1])
+                if command == bad and (only_on is None or machine is only_on.ledger.machine):
                     raise ZeroDivisionError("planted")
                 return works(machine, *given)
 
