@@ -4,7 +4,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from itertools import takewhile
+from itertools import islice, takewhile
 from math import ceil, inf
 from typing import NamedTuple, Protocol
 
@@ -532,9 +532,9 @@ WATCH_ENDS = (
 
 WAKE_S = 1e-4
 """Estimate of the time that a woken watch needs to send a message."""
-CHECKED_AT_ONCE = 256
-"""Number of watches that are checked as soon as rights change. The others follow in steps, and each
-is checked before it sends another message.
+AT_ONCE = 256
+"""Number of watches that a change of rights or a shutdown reaches at once. The others follow in
+steps, but a watch's rights are checked before it sends another message.
 """
 PROGRESS_STEPS = 64
 """Progress notifications are up to 1/64 of their interval late, so that watches share deadlines."""
@@ -602,6 +602,7 @@ class WatchHub:
         self._news: dict[Topic, None] = {}
         self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
         self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
+        self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
         self._to_check = _Sweep(scheduler, Priority.BULK, self.check_rights)
         self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
         self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
@@ -725,8 +726,9 @@ class WatchHub:
     def stop(self, message: str) -> None:
         """Close all watches and reject new ones, because the node is shutting down."""
         self._stopped = message
-        for watcher in list(self._watchers):
-            watcher.end(Reason.SHUTTING_DOWN, message)
+        for watcher in list(islice(self._watchers, AT_ONCE)):
+            self._end_at_shutdown(watcher)
+        self._to_stop.replace(self._watchers)
 
     # -- called by the watches
 
@@ -793,7 +795,7 @@ class WatchHub:
         watcher.end(refused.reason, refused.message)
 
     def _review_rights(self, past: StateMachine) -> None:
-        if self._permits.review(past, CHECKED_AT_ONCE):
+        if self._permits.review(past, AT_ONCE):
             self._to_check.replace(self._permits.unchecked)
 
     def _is_leaderless(self, now: float) -> bool:
@@ -803,6 +805,10 @@ class WatchHub:
         if not self._is_led:
             text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
             watcher.end(Reason.NO_QUORUM, text)
+
+    def _end_at_shutdown(self, watcher: Watcher) -> None:
+        assert self._stopped is not None
+        watcher.end(Reason.SHUTTING_DOWN, self._stopped)
 
     def _buffer(self, revision: Revision) -> None:
         found: dict[Topic, list[Change]] = {}

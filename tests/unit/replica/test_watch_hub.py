@@ -331,6 +331,15 @@ def test_a_stop_ends_all_with_where_to_resume(harness: WatchHubHarness) -> None:
     assert denied.reason is Reason.SHUTTING_DOWN
 
 
+def test_a_stop_ends_many_watches_in_steps() -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=1_000))
+    watchers = [harness.open() for _ in range(1_000)]
+    harness.hub.stop("n1 is shutting down")
+    assert 500 < len(harness.hub) < 1_000
+    harness.loop.iterate()
+    assert {watcher.ended.reason for watcher in watchers} == {Reason.SHUTTING_DOWN}
+
+
 def test_watches_are_bounded(harness: WatchHubHarness) -> None:
     for _ in range(5):
         harness.open()
