@@ -328,7 +328,6 @@ class _TaskCall(_Call):
         self._is_started = True
         if self._method.streams_requests:
             self._requests = deque()
-        router.starter.start()  # this call may release the lock that protects an earlier write
         self._task = router.loop.create_task(self._run(request))
         router.tasks.add(self._task)  # the event loop keeps only weak references to tasks
         self._task.add_done_callback(router.tasks.discard)
@@ -336,6 +335,7 @@ class _TaskCall(_Call):
             self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
 
     def on_message(self, data: bytes) -> None:
+        self._router.starter.start()  # the message may release the lock of an earlier write
         self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
         if self._method.streams_requests:
             self._has_request = True

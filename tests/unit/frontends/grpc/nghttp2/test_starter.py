@@ -93,3 +93,19 @@ async def test_a_call_that_needs_a_task_does_not_overtake_a_write_on_a_busy_node
 
         kinds = [type(command).__name__ for command, _ in served.node.submitted]
         assert kinds == ["Put", "Put", "GuardPrefix"]
+
+
+async def test_a_message_of_an_open_stream_does_not_overtake_a_write_on_a_busy_node():
+    async with serving() as served:
+        client = await served.connect()
+        release = kv_pb2.PipelineCall(id=1, release={"fence": {"lock": b"lock", "token": 1}})
+        message = h2.message(kv_pb2.PipelineRequest(calls=[release]))
+        client.send(h2.headers(1, "KVService/Pipeline"), put(3))
+        await client.reply(3)
+        served.node.scheduler.reserve(1.0)
+
+        client.send(put(5) + h2.data(1, message) + put(7))
+        await client.reply(7)
+
+        kinds = [type(command).__name__ for command, _ in served.node.submitted]
+        assert kinds[:2] == ["Put", "Put"]
