@@ -14,7 +14,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Generator
 from enum import IntEnum
-from itertools import islice
+from itertools import filterfalse, islice
 from math import inf
 from types import coroutine
 from typing import Any, Final, NamedTuple, TypeVar
@@ -120,7 +120,7 @@ class Scheduler:
         self._since = 0.0
         self._handlers_s = 0.0
         """Time for which handlers have run since the last `_iterate`."""
-        self._is_scheduled = False
+        self._is_scheduled = self._is_stopped = False
 
     # -- Callbacks
 
@@ -136,6 +136,10 @@ class Scheduler:
             self._use(own)
         if not self._is_scheduled:
             self._schedule()
+
+    def stop(self) -> None:
+        """Discard all steps from now on. Tasks still get their turns, so that they can end."""
+        self._is_stopped = True
 
     def has_time(self) -> bool:
         """Return whether a client's new work may `run` as LIGHT at once, without queueing."""
@@ -299,6 +303,8 @@ class Scheduler:
             self._schedule()
 
     def _run_steps(self, own: _Class) -> None:
+        if self._is_stopped:
+            own.steps.clear()
         if own.is_for_tasks and own.tasks:
             own.is_for_tasks = False
             return
@@ -329,7 +335,8 @@ class Scheduler:
     def _wake_tasks(self, own: _Class) -> None:
         count = FEW_TASKS if own is self._strangers else FEW_TASKS + 2 * own.resumed
         own.resumed = 0
-        for woken in islice(own.tasks, count):
+        # A cancelled handler keeps its place until `pace` resumes it, maybe from a later place.
+        for woken in islice(filterfalse(asyncio.Event.is_set, own.tasks), count):
             woken.set()
 
 

@@ -24,7 +24,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
-from kvraft.scheduler import Priority, Scheduler, Step
+from kvraft.scheduler import Priority, Scheduler
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 
@@ -88,9 +88,7 @@ class Driver:
         self.random, self.unix_time = random.random, time.time
         self.event = log_event
         self._loop = loop = asyncio.get_running_loop()
-        self.scheduler = Scheduler(
-            time.monotonic, lambda step: loop.call_soon(self._unless_stopped, step), loop.call_later
-        )
+        self.scheduler = Scheduler(time.monotonic, loop.call_soon, loop.call_later)
         self._tick_s = tick_ms / 1000
         self._awake = False
         self._stopped = False
@@ -117,6 +115,7 @@ class Driver:
 
     def stop(self) -> None:
         self._stopped = True
+        self.scheduler.stop()
 
     # -- called by consensus and the replica
 
@@ -167,10 +166,6 @@ class Driver:
         }
 
     # -- loop iterations
-
-    def _unless_stopped(self, step: Step) -> None:
-        if not self._stopped:
-            step()
 
     def _iterate(self) -> None:
         self._awake = False

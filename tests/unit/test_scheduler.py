@@ -312,3 +312,29 @@ async def test_a_handler_that_is_cancelled_while_it_waits_cleans_up_and_leaves_t
     await asyncio.wait([task])
 
     assert (task.cancelled(), ended, tasks.scheduler.has_time()) == (True, [True], True)
+
+
+@pytest.mark.asyncio
+async def test_heavy_handlers_that_are_cancelled_together_do_not_block_their_class() -> None:
+    """Each still has its place in the queue while it waits for the turn in which it cleans up."""
+    tasks = Tasks()
+
+    async def handler() -> None:
+        while True:
+            tasks.work(7 * MS)
+            await tasks.scheduler.turn(Priority.HEAVY)
+
+    async def serve() -> None:
+        await tasks.scheduler.pace(handler())
+
+    running = [asyncio.create_task(serve()) for _ in range(5 * FEW_TASKS)]
+    while len(tasks.order) < 3 * len(running):
+        await asyncio.sleep(0)
+    tasks.scheduler.soon(Priority.LIGHT, lambda: tasks.scheduler.reserve(1.0))
+    for task in running:
+        task.cancel()
+
+    for _ in range(1000):
+        await asyncio.sleep(0)
+
+    assert all(task.cancelled() for task in running)

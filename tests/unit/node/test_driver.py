@@ -1,5 +1,6 @@
 """The driver: its clock, and how a process replaces itself."""
 
+import asyncio
 import subprocess
 import sys
 import time
@@ -9,6 +10,7 @@ import pytest
 
 from kvraft.consensus.transport.framing import Outbox
 from kvraft.node.driver import GOES_ON, Driver
+from kvraft.node.event_loop import ends_the_node
 from kvraft.scheduler import Priority
 
 STARTS_AGAIN = f"""
@@ -68,6 +70,28 @@ def test_a_stopped_node_does_no_more_background_work():
     then(*arguments)
 
     work.assert_not_called()
+
+
+@pytest.mark.asyncio
+async def test_a_stopped_node_still_lets_waiting_handlers_end():
+    """The process cannot exit until all of its tasks have ended."""
+    driver = driver_on(asyncio.get_running_loop())
+    waiting = asyncio.create_task(driver.scheduler.turn(Priority.LIGHT))
+
+    driver.stop()
+
+    await asyncio.wait_for(waiting, 5)
+
+
+def test_an_exception_in_a_frontends_step_does_not_stop_the_node():
+    loop = Mock()
+    driver_on(loop).scheduler.soon(Priority.LIGHT, lambda: 1 / 0)
+    then, *arguments = loop.call_soon.call_args.args
+
+    with pytest.raises(ZeroDivisionError) as caught:
+        then(*arguments)
+
+    assert not ends_the_node(caught.value)
 
 
 def test_a_process_that_replaces_itself_keeps_its_id_and_arguments():
