@@ -98,6 +98,16 @@ def kubernetes() -> Path:
     return _installed("kubernetes", install) / "bin"
 
 
+def caddy() -> Path:
+    """Return Caddy from the PATH, or else from conda-forge."""
+
+    def install(prefix: Path) -> None:
+        require("micromamba")
+        run("micromamba", "create", "-q", "-y", "-p", prefix, "-c", "conda-forge", "caddy=2")
+
+    return Path(shutil.which("caddy") or _installed("caddy", install) / "bin/caddy")
+
+
 def python() -> Path:
     """Return the directory with Patroni, and with a Python that has etcd's client libraries.
 
