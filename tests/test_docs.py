@@ -11,7 +11,9 @@ from manual import missing_figures
 
 from kvraft.consensus.settings import Switches
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
+from kvraft.core.versions import NEWEST_VERSION
 from kvraft.problems import Code
+from kvraft.replica.defaults import HISTORY_LEAST_BYTES
 from kvraft.replica.limits import ReplicaLimits, limits_within
 from kvraft.replica.space import MemoryMonitor
 from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
@@ -34,12 +36,14 @@ def test_the_documented_retention_is_that_of_the_code() -> None:
 
     assert not missing_figures(
         GUARANTEES,
-        ("history", f"{applies.history_bytes >> 20} MiB", f"{applies.history_revisions:,}"),
+        ("history", f"{applies.history_revisions:,}"),
         ("revision", f"{replicas.watch_message_bytes >> 10} KiB"),
         ("watch", "leader", f"{replicas.watch_leaderless_ms // 1_000} s"),
         ("response", f"{applies.outcome_reply_bytes >> 10} KiB"),
         ("confirm", f"{applies.attach_ms // 1_000} s"),
     )
+    sizes = (f"{each >> 20} MiB" for each in (applies.history_bytes, HISTORY_LEAST_BYTES))
+    assert not missing_figures(NODES, ("default", *sizes))
     hour, ten_minutes = 3_600_000, 600_000
     assert (applies.history_ms, applies.session_idle_ms) == (hour, hour)
     assert applies.key_retention_ms == ten_minutes
@@ -65,7 +69,8 @@ def most_that_fits(allowed: int, value_bytes: int) -> int:
 
     def fits(keys: int) -> bool:
         amounts = Amounts(keys, keys * value_bytes, 0, 0, 0, 0, 0, 0)
-        state = SimpleNamespace(amounts=lambda: amounts, limits=ApplyLimits())
+        limits = ApplyLimits().with_defaults(HISTORY_LEAST_BYTES)  # as in a nearly full store
+        state = SimpleNamespace(amounts=lambda: amounts, limits=limits, version=NEWEST_VERSION)
         return MemoryMonitor(limits_within(allowed)).needed_bytes(state, allowed) <= allowed
 
     most = bisect_left(range(allowed), True, key=lambda keys: not fits(keys)) - 1

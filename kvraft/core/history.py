@@ -393,15 +393,22 @@ class History:
         appended, removals = self._appended, limits.history_removals
         budget = removals + appended + min(appended, removals)
         self._appended = 0
-        while budget > 0 and self._first < self._end:
-            is_full = self.size_bytes(version) > limits.history_bytes
-            if not (is_full or self._is_old(now_ms, limits.history_revisions, limits.history_ms)):
-                return
-            self.is_short, first = is_full, self._first
-            oldest, _ = self.since(HistoryPoint(self.compacted_revision), 1)
-            self._new_value_bytes -= sum([_value_bytes(new) for _, _, new in oldest])
-            self._forget_through(first)
-            budget -= self._first - first
+        size, count, dropped, revision = self.size_bytes(version), self.count, 0, 0
+        for number, chunk, offset in self._events_from(self._first):
+            if number != revision:
+                is_full = size > limits.history_bytes
+                is_old = now_ms - chunk.times[offset] > limits.history_ms
+                if dropped >= budget or not (
+                    is_full or (is_old and count > limits.history_revisions)
+                ):
+                    break
+                self.is_short, revision, count = is_full, number, count - 1
+            record = chunk.records[offset]
+            size -= event_bytes(chunk.keys[offset], record, chunk.befores[offset], version)
+            self._new_value_bytes -= _value_bytes(record)
+            dropped += 1
+        if dropped:
+            self._forget_through(self._first + dropped - 1)
 
     def _is_old(self, now_ms: int, revisions: int, ms: int) -> bool:
         if self._count - self._dropped_count <= revisions:

@@ -289,8 +289,8 @@ def bytes_of(
     events: Iterable[Event | tuple[bytes, Record | None, Record | None]], version: int
 ) -> int:
     """Return the size that key changes have in the history. Old versions count new values too."""
-    counted = slice(2 if version >= LONG_HISTORY_SINCE else 1, 3)
+    skipped = int(version >= LONG_HISTORY_SINCE)
     return sum(
-        EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[counted] if each)
+        EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[1:3][skipped:] if each)
         for event in events
     )
