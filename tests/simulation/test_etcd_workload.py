@@ -8,12 +8,12 @@ import sys
 import pytest
 from released import environment_of
 
-from kvraft_chaos.simulation import campaign
 from kvraft_chaos.simulation.etcd.workload import ETCD, NATIVE_EVERY
 from kvraft_chaos.simulation.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
 
 
+@pytest.mark.usefixtures("_whole_runs")
 def test_every_service_is_used_under_faults(played):
     run = played(NATIVE_EVERY, workload=ETCD)
     assert run.violations == []
@@ -24,10 +24,10 @@ def test_every_service_is_used_under_faults(played):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_whole_runs")
 def test_a_seed_repeats_exactly_in_another_process(played):
     program = (
-        "import json; from kvraft_chaos.simulation import campaign, runs;"
-        f"campaign.HORIZON = {campaign.HORIZON};"
+        "import json; from kvraft_chaos.simulation import runs;"
         f"run = runs.run_seed({NATIVE_EVERY}, workload={ETCD!r});"
         "print(json.dumps([run.trace, run.counts]))"
     )

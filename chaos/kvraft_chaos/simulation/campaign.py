@@ -29,6 +29,8 @@ HORIZON = 20.0
 """Duration of the fault injection phase, in seconds."""
 QUIET = 6.0
 """Time that the cluster gets to recover after the last fault, in seconds."""
+ETCD_LENGTH = 0.5
+"""The relative length of a run of the `etcd` workload, whose handlers make it expensive."""
 PATIENCE = 20.0
 """Seconds within which the recovered cluster must accept a write and all nodes must converge."""
 SWEEP = 0.5
@@ -173,8 +175,9 @@ class Campaign:
         older cluster version even without a `release`.
         """
         self._seed = seed
-        self._horizon = HORIZON if horizon is None else horizon
-        self._quiet = QUIET
+        self._length = ETCD_LENGTH if workload == ETCD else 1.0
+        self._horizon = HORIZON * self._length if horizon is None else horizon
+        self._quiet = QUIET * self._length
         self._workload = workload
         self._world = World(size, seed, self._settings(draw_settings(seed, switches)))
         self._scheduler = self._world.scheduler
@@ -250,7 +253,7 @@ class Campaign:
         clients.prepare()
         nemesis.schedule(self._plan)
         if self._upgrade:
-            self._upgrade.start()
+            self._upgrade.start(self._length)
         clients.start()
         self._let_faults_strike(nemesis, clients)
         if self._upgrade:

@@ -51,18 +51,19 @@ class RollingUpgrade:
         for node in world.nodes.values():
             node.release, node.command_version = release, self._old_version
 
-    def start(self) -> None:
-        """Schedule the upgrades and rollbacks."""
+    def start(self, length: float) -> None:
+        """Schedule the upgrades and rollbacks. `length` scales their times for a shorter run."""
         after, chance = self._world.scheduler.after, self._chance
         others = [name for name in self._world.names if name != self._last]
         begin, end = REPLACING
         time = begin + chance.waiting_time(PAUSE)
         while time < end:
             is_old = chance.happens(BACK)
-            after(time, partial(self._replace, chance.pick(others), is_old=is_old))
+            after(time * length, partial(self._replace, chance.pick(others), is_old=is_old))
             time += chance.waiting_time(PAUSE)
         for number, name in enumerate([*others, self._last]):
-            after(end + number * chance.between(0.1, PAUSE), partial(self._replace, name))
+            time = end + number * chance.between(0.1, PAUSE)
+            after(time * length, partial(self._replace, name))
         self._ask()
 
     def finish(self) -> None:
