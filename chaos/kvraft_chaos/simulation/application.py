@@ -353,9 +353,10 @@ class Release:
 
 def _comparable(results: Sequence[Result]) -> str:
     """Format results as text, without what differs between releases: the names of enum classes,
-    and the limit `state_bytes` while it is unset, which release 0.2 lacks.
+    the limit `state_bytes` while it is unset, which release 0.2 lacks, and `default_history_bytes`,
+    which no release before 0.5 has.
     """
-    return re.sub(r"(?<==<)\w+\.|, state_bytes=0\b", "", repr(results))
+    return re.sub(r"(?<==<)\w+\.|, state_bytes=0\b|, default_history_bytes=\d+", "", repr(results))
 
 
 class OldCore:

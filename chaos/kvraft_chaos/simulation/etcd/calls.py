@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Coroutine
 from operator import methodcaller
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import grpc
 from google.protobuf.message_factory import GetMessageClass
@@ -15,6 +15,8 @@ from kvraft_chaos.simulation.event_loop import SimulatedLoop
 from kvraft_chaos.simulation.rolling_upgrade import ETCD_SINCE
 from kvraft_chaos.simulation.rpc import CONNECTION_RESET, Grpc, SimulatedCall
 from kvraft_client.rpc import CallFailed
+
+T = TypeVar("T")
 
 PING_S: Final = 2.0
 """Interval at which a client finds the connections whose node has gone without a reset."""
@@ -93,7 +95,7 @@ class EtcdClient:
         """The number of unary calls that have no outcome yet."""
         self._ping()
 
-    def begin(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def begin(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
         """Start a task. An exception in it is a violation."""
         task = self.loop.run(lambda: self.loop.create_task(work))
         task.add_done_callback(asyncio.Task.result)

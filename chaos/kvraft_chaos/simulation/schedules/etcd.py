@@ -108,8 +108,7 @@ class Store:
 
     def result(self, task: "asyncio.Task[T]") -> T:
         self._world.until(task.done, 20.0)
-        result: T = task.result()
-        return result
+        return task.result()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return self.result(self.client.begin(work))
