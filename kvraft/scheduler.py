@@ -201,12 +201,12 @@ class Scheduler:
 
     @coroutine
     def pace(
-        self, handler: Coroutine[Any, Any, T], is_crowding: Callable[[], bool] = bool
+        self, handler: Coroutine[Any, Any, T], is_over_share: Callable[[], bool] = bool
     ) -> Generator[Any, None, T]:
         """Await a client's handler, but resume it only when there is time, and give it a slice.
 
         One event can wake thousands of handlers: a read barrier, a write, or a disconnect. The
-        handler waits as a STRANGER while `is_crowding` returns True.
+        handler waits as a STRANGER while `is_over_share` returns True.
         """
         recent_s, awaits_turn = 0.0, False
         error: BaseException | None = None
@@ -215,7 +215,7 @@ class Scheduler:
                 try:
                     if awaits_turn and error is None:
                         pass
-                    elif is_crowding():
+                    elif is_over_share():
                         yield from self.turn(Priority.STRANGER).__await__()
                     elif self.has_time():
                         self._switch(self._light)

@@ -10,7 +10,6 @@ import grpc.aio
 import h11
 from google.protobuf.json_format import MessageToJson, ParseDict
 from http_node import HttpNode, close
-from scripted_node import LIGHT
 from steady_loop import steady
 
 from kvraft.api.common.errors import StatusCode
@@ -267,7 +266,7 @@ def _details(error: grpc.aio.AioRpcError) -> dict[str, str] | None:
 
 
 @asynccontextmanager
-async def closed_node(mode=Mode.ON, limits=LIGHT, node_type=MemoryNode):
+async def closed_node(mode=Mode.ON, limits=None, node_type=MemoryNode):
     """Yield a node that has all `USERS`."""
     steady()
     node = node_type()

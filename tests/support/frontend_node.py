@@ -5,14 +5,14 @@ import gc
 import logging
 import ssl
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import trustme
 from raw_http2 import RawClient
 from scheduling import loop_scheduler
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 from steady_loop import steady
 
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.core.commands import Put
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -104,7 +104,7 @@ class FrontendNode(logging.Handler):
 @asynccontextmanager
 async def serving(tls=None, budget_s=BUDGET_S, **limits):
     steady()
-    served = FrontendNode(replace(LIGHT, **limits), tls, budget_s)
+    served = FrontendNode(ServiceLimits(**limits), tls, budget_s)
     logging.getLogger().addHandler(served)
     await served.server.start()
     try:

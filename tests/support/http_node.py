@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
 import h11
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.services import Services
@@ -104,7 +104,7 @@ async def serving(
     if node is None:
         node = ScriptedNode()
         node.form()
-    grpc = Nghttp2Server(Services(node, limits=LIGHT, **options), "127.0.0.1:0")
+    grpc = Nghttp2Server(Services(node, **options), "127.0.0.1:0")
     await grpc.start()
     http = HttpServer(grpc.services, names, limits)
     address = await http.start("127.0.0.1", 0, tls)

@@ -5,7 +5,6 @@ import threading
 from contextlib import ExitStack, contextmanager
 from itertools import count
 
-from scripted_node import LIGHT
 from waiting import until
 
 from kvraft.api.etcd.services import EtcdServices
@@ -110,7 +109,7 @@ class Store:
 def running_store():
     async def serve():
         node = MemoryNode()
-        server = Nghttp2Server(Services(node, limits=LIGHT, etcd=EtcdServices), "127.0.0.1:0")
+        server = Nghttp2Server(Services(node, etcd=EtcdServices), "127.0.0.1:0")
         await server.start()
         started.append((node, server.address))
         await is_over.wait()

@@ -4,7 +4,7 @@ import asyncio
 import threading
 from contextlib import closing, suppress
 
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -23,7 +23,7 @@ class NamedNodes:
     def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
 
-    def start(self, cluster_name, cluster_id=0x1234, limits=LIGHT):
+    def start(self, cluster_name, cluster_id=0x1234, limits=None):
         """Start a node; return it, with its `server` and `endpoint`."""
         return self.run(self._start(cluster_name, cluster_id, limits))
 

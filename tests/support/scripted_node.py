@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Mapping
 
 from scheduling import loop_scheduler
 
-from kvraft.api.common.limits import ServiceLimits
 from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role, ServingFloor
 from kvraft.core.commands import Bootstrap, Command, Entry, Member
 from kvraft.core.limits import ApplyLimits, RequestLimits
@@ -28,7 +27,6 @@ from kvraft.replica.watches import WatchHub
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234
-LIGHT = ServiceLimits()
 
 
 class BytesBackup:

@@ -6,7 +6,7 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from grpc_wire import FRONTENDS, Frontend, Wire
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.common.limits import ServiceLimits
@@ -22,7 +22,7 @@ def node() -> ScriptedNode:
 
 @pytest.fixture
 def limits() -> ServiceLimits:
-    return LIGHT
+    return ServiceLimits()
 
 
 @pytest.fixture(params=FRONTENDS)

@@ -182,8 +182,8 @@ class Tasks:
             self.work(seconds, name)
             await asyncio.sleep(0)
 
-    async def paced(self, *args: object, is_crowding: bool = False) -> None:
-        await self.scheduler.pace(self.handler(*args), lambda: is_crowding)
+    async def paced(self, *args: object, is_over_share: bool = False) -> None:
+        await self.scheduler.pace(self.handler(*args), lambda: is_over_share)
 
 
 @pytest.mark.parametrize("is_paced", [False, True])
@@ -255,7 +255,7 @@ async def test_a_light_handler_does_not_wait_behind_heavy_ones() -> None:
 async def test_strangers_get_few_steps_however_cheap_they_are() -> None:
     tasks = Tasks()
 
-    await asyncio.gather(*(tasks.paced(1e-6, is_crowding=True) for _ in range(200)))
+    await asyncio.gather(*(tasks.paced(1e-6, is_over_share=True) for _ in range(200)))
 
     assert max(tasks.spent.values()) == pytest.approx(FEW_TASKS * 1e-6)
 

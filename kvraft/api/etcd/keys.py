@@ -17,7 +17,7 @@ from kvraft.api.etcd.ranges import (
     check_range,
     has_filters,
     is_in_key_order,
-    moment_of,
+    point_of,
 )
 from kvraft.api.etcd.results import result_of
 from kvraft.api.etcd.transactions import (
@@ -98,7 +98,7 @@ class KeyValueService:
         def build(space: Workspace) -> Building:
             response = kv_pb2.RangeResponse()
             self._fill(response.header, space.machine.revision)
-            return build_range(space, request, moment_of(request, space.machine), response)
+            return build_range(space, request, point_of(request, space.machine), response)
 
         return self._long_read(build, _options_of(request), need)
 
@@ -133,7 +133,7 @@ class KeyValueService:
 
     def _build_stream(self, request: kv_pb2.RangeRequest, space: Workspace) -> Building:
         revision = space.machine.revision
-        selection = Selection(space, request, moment_of(request, space.machine))
+        selection = Selection(space, request, point_of(request, space.machine))
         message = kv_pb2.RangeStreamResponse()
         for rows in selection.batches():
             if rows and message.range_response.kvs:

@@ -75,7 +75,7 @@ def is_in_key_order(request: _Range) -> bool:
     return request.sort_target == _Range.KEY and request.sort_order != _Range.DESCEND
 
 
-def moment_of(request: _Range, machine: StateMachine) -> HistoryPoint:
+def point_of(request: _Range, machine: StateMachine) -> HistoryPoint:
     """Return the state that a range outside a transaction reads, or raise CallError."""
     if request.revision <= 0:
         return HistoryPoint(machine.revision)
@@ -99,10 +99,10 @@ def in_batches(rows: list[Row], keys: int) -> Iterator[list[Row]]:
 class Selection:
     """The keys that a range request selects, in the requested order."""
 
-    def __init__(self, space: Workspace, request: _Range, moment: HistoryPoint) -> None:
+    def __init__(self, space: Workspace, request: _Range, point: HistoryPoint) -> None:
         self._space, self._request = space, request
         self._batch_keys = space.limits.range_batch_keys
-        self._read = RangeRead(request.key, request.range_end, moment)
+        self._read = RangeRead(request.key, request.range_end, point)
         self._left = request.limit if request.limit > 0 else sys.maxsize
         self.more = False
         """Whether keys were left out at the end."""
@@ -226,13 +226,13 @@ def add_rows(add: Callable[[], Any], rows: Sequence[Row], *, with_values: bool =
 
 
 def build_range(
-    space: Workspace, request: _Range, moment: HistoryPoint, response: kv_pb2.RangeResponse
+    space: Workspace, request: _Range, point: HistoryPoint, response: kv_pb2.RangeResponse
 ) -> Building:
     """Answer a range request. `response` holds the header.
 
     If the keys exceed the size limit, a request with a limit gets fewer keys, and others fail.
     """
-    selection, with_values = Selection(space, request, moment), not request.keys_only
+    selection, with_values = Selection(space, request, point), not request.keys_only
     encoded, max_bytes = EncodedResponse(), space.limits.largest_etcd_response()
     for rows in selection.batches():
         if rows:

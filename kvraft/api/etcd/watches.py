@@ -77,11 +77,7 @@ class WatchStream:
 
     async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
         """Serve until the call is cancelled or fails. The client may stop sending before that."""
-
-        async def read() -> None:
-            await self._scheduler.pace(self._read(requests))
-
-        reader = asyncio.create_task(read())
+        reader = self._calls.spawn(partial(self._read, requests))
         try:
             while self._failure is None:
                 self._work.clear()

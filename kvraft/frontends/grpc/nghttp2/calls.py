@@ -268,14 +268,9 @@ class _DataCall(_Call):
         if not stream.has_ended:
             data = self._method.data
             assert data is not None, "the router has checked this"
-            self._is_started, self._call = (
-                True,
-                DataCall(
-                    data.gateway,
-                    data.slices,
-                    self._request_context,
-                    lambda _: stream.respond_soon(),
-                ),
+            self._is_started, context = True, self._request_context
+            self._call = DataCall(
+                data.gateway, data.slices, context, lambda _: stream.respond_soon()
             )
             try:
                 self._call.prepare(data, request)
@@ -293,10 +288,8 @@ class _DataCall(_Call):
         try:
             if (response := self._call.respond(self._method.response())) is None:
                 if (long := self._call.long) is not None:
-                    self._stream.is_large, long.is_held_back = (
-                        long.is_large,
-                        self._stream.is_held_back,
-                    )
+                    self._stream.is_large = long.is_large
+                    long.is_held_back = self._stream.is_held_back
                     self._stream.retain(long.built_bytes - self._stream.retained)
             elif type(response) is EncodedResponse:
                 self._stream.reply_in_parts(response.parts)

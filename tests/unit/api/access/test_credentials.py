@@ -14,10 +14,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from http_node import close
-from scripted_node import LIGHT
 
 from kvraft.api.access import refusals
 from kvraft.api.access.controller import CATCH_UP_S
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.access_commands import (
     RECOVERY,
@@ -338,7 +338,7 @@ async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefl
         node, outcomes = closed.node, []
         node.consensus.quorum_reachable = lambda: False
         node.environment.iterate()
-        gateway = EtcdGateway(closed.services.access_controller, LIGHT, RequestLimits())
+        gateway = EtcdGateway(closed.services.access_controller, ServiceLimits(), RequestLimits())
         gateway.submit(gateway.context("test", None, 30.0), Put(b"k", b"v"), outcomes.append)
         node.environment.advance(CATCH_UP_S + 1)
         node.environment.iterate()

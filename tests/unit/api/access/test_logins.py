@@ -2,13 +2,12 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 from closed_node import PIPELINE, closed_node, next_of, token
-from scripted_node import LIGHT
 
 from kvraft.api.access.passwords import Cost, Passwords
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.access_commands import ChangeUser, DeleteUser, SetRole, token_digest
 from kvraft.core.commands import Put
 from kvraft.etcd import lease_pb2 as etcd_lease_pb2
@@ -78,7 +77,7 @@ class Node:
 
 @asynccontextmanager
 async def node_with(ttl_s):
-    async with closed_node(limits=replace(LIGHT, login_ttl_s=ttl_s)) as closed:
+    async with closed_node(limits=ServiceLimits(login_ttl_s=ttl_s)) as closed:
         node = Node(closed)
         await node.set_password()
         yield node

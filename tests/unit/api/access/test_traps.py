@@ -1,13 +1,12 @@
 """Mistakes that other stores have made in access control, tried through the frontends."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 from closed_node import PIPELINE, bearer, closed_node, grants, next_of, token
-from scripted_node import LIGHT
 
 from kvraft.api.common.errors import CallError
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.access_commands import (
     AddToken,
     ChangeRole,
@@ -223,7 +222,7 @@ async def test_no_response_about_users_contains_a_digest(frontend):
 
 
 async def test_a_user_lists_only_its_own_leases_in_full_pages():
-    async with closed_node(limits=replace(LIGHT, lease_page=2)) as closed:
+    async with closed_node(limits=ServiceLimits(lease_page=2)) as closed:
         for number in range(1, 13):
             grant = {"ttl_ms": 60_000, "lease_id": number}
             owner = "editor" if number in (5, 6, 11) else "stranger"
@@ -448,7 +447,7 @@ async def test_the_node_releases_the_request_of_a_waiter_that_has_gone():
 
 @pytest.mark.parametrize("path", [CLUSTER + "Snapshot", "/etcdserverpb.Maintenance/Snapshot"])
 async def test_a_running_backup_ends_when_its_caller_loses_the_right(path):
-    async with closed_node(limits=replace(LIGHT, backup_chunk_bytes=64)) as closed:
+    async with closed_node(limits=ServiceLimits(backup_chunk_bytes=64)) as closed:
         await closed.apply(ChangeUser("editor", grant_roles=("admin",)))
         method, sent = closed.methods[path], []
 

@@ -6,9 +6,9 @@ from typing import NamedTuple
 import grpc.aio
 import pytest
 import pytest_asyncio
-from scripted_node import LIGHT
 from steady_loop import steady
 
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -30,7 +30,7 @@ def frontend():
 
 @pytest.fixture
 def limits():
-    return LIGHT
+    return ServiceLimits()
 
 
 @pytest_asyncio.fixture

@@ -1,14 +1,14 @@
 """What etcd clients see while their node has no leader, or loses the answer to a write."""
 
 import asyncio
-from dataclasses import replace
 
 import grpc
 import pytest
 from grpc_wire import FRONTENDS
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 
 from kvraft.api.access.controller import AccessController
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.commands import LeaseKeepAlive
@@ -71,7 +71,7 @@ async def test_calls_wait_for_the_next_leader(etcd, metadata):
     assert etcd.node.machine.get(b"k").version == 1
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, deadline_ms=100)])
+@pytest.mark.parametrize("limits", [ServiceLimits(deadline_ms=100)])
 async def test_without_a_leader_each_kind_of_call_fails_in_its_own_words(etcd):
     kv = kv_pb2_grpc.KVStub(etcd.channel)
     etcd.node.is_leaderless = lambda: False
@@ -106,7 +106,7 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
 async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answered():
     node = ScriptedNode()
     node.form()
-    gateway = EtcdGateway(AccessController(node), LIGHT, node.requests)
+    gateway = EtcdGateway(AccessController(node), ServiceLimits(), node.requests)
     context, options = gateway.context("", None, None), ReadOptions(serializable=True)
     gateway.read(context, options, lambda _: None)
     node.script.append(Answer(LeaseResult(1, 1, 1), node.machine.revision + 1, 9))

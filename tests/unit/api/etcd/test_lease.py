@@ -1,12 +1,10 @@
 """etcd's Lease service, and how the two APIs see each other's leases."""
 
-from dataclasses import replace
-
 import pytest
 from etcd_calls import apply, failure
 from grpc_wire import FRONTENDS
-from scripted_node import LIGHT
 
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import LeaseGrant, Put
 from kvraft.core.etcd_commands import EtcdPut
 from kvraft.etcd import lease_pb2, lease_pb2_grpc
@@ -94,7 +92,7 @@ async def test_the_remaining_time_falls_between_log_entries(etcd):
     assert (await leases.describe(1)).TTL == -1
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, lease_page=2)])
+@pytest.mark.parametrize("limits", [ServiceLimits(lease_page=2)])
 async def test_etcd_clients_see_kvraft_s_leases_but_do_not_list_key_ttls(etcd):
     leases = Leases(etcd)
     await apply(etcd, Put(b"cached", b"", ttl_ms=90_900))

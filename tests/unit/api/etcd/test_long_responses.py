@@ -11,9 +11,8 @@ import raw_http2 as h2
 from etcd_requests import ALL, failure, then
 from frontend_node import eventually
 from grpc_wire import FRONTENDS
-from scripted_node import LIGHT
 
-from kvraft.api.common.limits import service_limits
+from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.api.etcd import ranges
 from kvraft.api.execution.long_responses import LongResponse
 from kvraft.core.commands import Entry, Put
@@ -24,7 +23,7 @@ from kvraft.etcd.kv_pb2_grpc import KVStub
 pytestmark = pytest.mark.asyncio
 
 RANGE, TXN = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn"
-SMALL_NODE = replace(LIGHT, buffer_bytes=2 << 20)
+SMALL_NODE = ServiceLimits(buffer_bytes=2 << 20)
 UNKNOWN = "UNAVAILABLE", "request timed out, possibly due to previous leader failure"
 
 
@@ -83,7 +82,7 @@ async def test_a_response_may_be_larger_than_the_messages_of_kvraft(etcd):
         nested = await kv.Txn(then(then(RangeRequest(**ALL))))
         deleted = await kv.DeleteRange(DeleteRangeRequest(**ALL, prev_kv=True))
 
-    assert read.ByteSize() > LIGHT.message_bytes
+    assert read.ByteSize() > ServiceLimits().message_bytes
     assert (keys_of(read), read.count, read.more) == (keys, 600, False)
     assert nested.responses[0].response_txn.responses[0].response_range.kvs == read.kvs
     assert deleted.prev_kvs == read.kvs
@@ -105,7 +104,7 @@ async def test_a_range_shows_one_revision_while_writes_continue(etcd, kv, monkey
     assert etcd.node.machine.revision > expected.header.revision + 9
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, range_batch_keys=8)])
+@pytest.mark.parametrize("limits", [ServiceLimits(range_batch_keys=8)])
 @pytest.mark.parametrize("limit", [0, 1, 7, 150, 299])
 async def test_sorted_runs_are_merged_and_pruned_in_order(etcd, kv, monkeypatch, limit):
     monkeypatch.setattr(ranges, "LARGE_BYTES", 500)
@@ -223,7 +222,7 @@ async def test_an_oversized_message_gets_the_status_of_etcd(kv):
 # -- Other calls
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, buffer_bytes=4 << 20)])
+@pytest.mark.parametrize("limits", [ServiceLimits(buffer_bytes=4 << 20)])
 async def test_many_large_responses_fit_a_small_budget_one_after_another(etcd):
     fill(etcd, 100, 10_000)
     client, streams = await h2.RawClient.connect(etcd.address), range(1, 61, 2)
@@ -267,7 +266,7 @@ async def test_a_smaller_response_is_built_alongside_a_huge_one(etcd, kv, monkey
 # -- Early endings: Go's client would repeat a write after DEADLINE_EXCEEDED or CANCELLED
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, buffer_bytes=4 << 20)])
+@pytest.mark.parametrize("limits", [ServiceLimits(buffer_bytes=4 << 20)])
 async def test_an_evicted_response_to_a_write_is_not_reset_as_cancelled(etcd):
     fill(etcd, 100, 10_000)
     client = await h2.RawClient.connect(etcd.address, start=h2.opening(stream_window=1_000))
@@ -289,7 +288,7 @@ def held_writes(etcd, monkeypatch):
     return held
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, keepalive_ms=400)])
+@pytest.mark.parametrize("limits", [ServiceLimits(keepalive_ms=400)])
 async def test_the_deadline_timer_does_not_report_deadline_exceeded(etcd, held_writes):
     client = await h2.RawClient.connect(etcd.address)
     client.send(h2.call(1, TXN, then(PutRequest(key=b"a")), grpc_timeout="200m"))

@@ -7,8 +7,8 @@ import grpc
 import pytest
 from etcd_calls import apply, failure, until
 from grpc_wire import FRONTENDS
-from scripted_node import LIGHT
 
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.watch_events import creation_of
 from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.etcd import mvcc_pb2, watch_pb2, watch_pb2_grpc
@@ -269,7 +269,7 @@ async def test_progress_is_exact_for_every_watch_under_writes(etcd, buffered):
     await writing
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, etcd_progress_ms=20)])
+@pytest.mark.parametrize("limits", [ServiceLimits(etcd_progress_ms=20)])
 async def test_only_a_begun_watch_that_asks_gets_periodic_progress(etcd):
     stream = Stream(etcd)
     await stream.create(key=b"a")
@@ -281,7 +281,7 @@ async def test_only_a_begun_watch_that_asks_gets_periodic_progress(etcd):
         assert (response.watch_id, response.header.revision, response.events) == (2, revision, [])
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, reply_bytes=100_000)])
+@pytest.mark.parametrize("limits", [ServiceLimits(reply_bytes=100_000)])
 @pytest.mark.parametrize("is_past", [False, True])
 async def test_a_large_revision_is_split_only_on_request(etcd, is_past):
     keys, stream = [b"%03d" % n for n in range(100)], Stream(etcd)
@@ -298,7 +298,7 @@ async def test_a_large_revision_is_split_only_on_request(etcd, is_past):
     assert max(each.ByteSize() for each in responses[1:]) <= 100_000
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, etcd_response_bytes=200_000)])
+@pytest.mark.parametrize("limits", [ServiceLimits(etcd_response_bytes=200_000)])
 async def test_a_revision_above_the_response_limit_cancels_the_watch(etcd):
     stream = Stream(etcd)
     await stream.create(**ALL)
@@ -340,7 +340,7 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_misses_nothin
     assert [each.kv.mod_revision for each in events] == list(range(2, 102))
 
 
-@pytest.mark.parametrize("limits", [replace(LIGHT, reply_bytes=200_000, buffer_bytes=4 << 20)])
+@pytest.mark.parametrize("limits", [ServiceLimits(reply_bytes=200_000, buffer_bytes=4 << 20)])
 async def test_unsent_fragments_count_against_the_memory_budget(etcd):
     address, options = etcd.address, [("grpc.http2.bdp_probe", 0)]
     async with grpc.aio.insecure_channel(address, options=options) as channel:

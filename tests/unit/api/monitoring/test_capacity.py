@@ -1,15 +1,14 @@
 """A warning and a metric show each limit that is nearly reached."""
 
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from closed_node import bearer, closed_node
 from etcd_calls import until
 from raw_http2 import RawClient, headers
-from scripted_node import LIGHT
 
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft.core.access_commands import AddUser, SetRole
 from kvraft.core.commands import LeaseGrant, Limit, SetLimits
@@ -69,7 +68,7 @@ async def test_a_limit_that_has_a_warning_of_its_own_is_not_reported_twice():
     [("editor", near("streams", 9, 10)), (None, ("STRANGERS_LIMITED", {"resources": "calls"}))],
 )
 async def test_the_streams_of_users_and_of_strangers_count_separately(user, warning):
-    async with closed_node(limits=replace(LIGHT, calls=10, stranger_calls=10)) as node:
+    async with closed_node(limits=ServiceLimits(calls=10, stranger_calls=10)) as node:
         client = await RawClient.connect(await node.address("nghttp2"))
         client.send(*(headers(n, "KVService/Pipeline", **bearer(user)) for n in range(1, 18, 2)))
         await until(lambda: len(node.services.pipelines.open) == 9)

@@ -19,7 +19,7 @@ from grpc_reflection.v1alpha.reflection import ReflectionServicer
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 from grpc_wire import Wire
 from pipeline_stream import REQUESTS, put
-from scripted_node import LIGHT, ScriptedNode
+from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
@@ -118,7 +118,9 @@ class Pair:
         self._stack = stack
         self.wires: list[Wire] = []
 
-    async def start(self, limits: ServiceLimits = LIGHT, error: Exception | None = None) -> None:
+    async def start(
+        self, limits: ServiceLimits | None = None, error: Exception | None = None
+    ) -> None:
         """Start both servers. With `error`, all of kvraft's methods raise it."""
         for frontend in (Nghttp2Server, GrpcioServer):
             node = ScriptedNode()
@@ -217,13 +219,13 @@ async def test_an_unknown_method(pair: Pair, path: str) -> None:
 
 @pytest.mark.parametrize("path", KINDS)
 async def test_an_oversized_request(pair: Pair, path: str) -> None:
-    await pair.start(replace(LIGHT, message_bytes=100_000))
+    await pair.start(ServiceLimits(message_bytes=100_000))
     assert (await pair.same(path, bytes(100_000))).code is StatusCode.INVALID_ARGUMENT
     assert (await pair.same(path, bytes(100_001))).code is StatusCode.RESOURCE_EXHAUSTED
 
 
 async def test_an_oversized_response(pair: Pair) -> None:
-    await pair.start(replace(LIGHT, message_bytes=100_000))
+    await pair.start(ServiceLimits(message_bytes=100_000))
     for key in (b"b", b"c"):
         await pair.same(PUT, kv_pb2.PutRequest(key=key, value=bytes(60_000)).SerializeToString())
     seen = await pair.same(
@@ -343,7 +345,7 @@ async def test_the_limits_on_calls(pair: Pair, path: str, occupant: str) -> None
         wire.node.hold = False
         return await called(wire, path, valid(path))
 
-    await pair.start(replace(LIGHT, calls=8))
+    await pair.start(ServiceLimits(calls=8))
     ours, reference = await pair.each(call)
     assert ours == reference
     is_full = (PUT if path in (PUT, STATUS) else WATCH) == occupant

@@ -7,7 +7,6 @@ import pytest
 import raw_http2 as h2
 from closed_node import closed_node
 from frontend_node import MEGABYTE, eventually, serving
-from scripted_node import LIGHT
 
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Put
@@ -57,7 +56,7 @@ async def test_stalled_responses_are_evicted_when_memory_is_short(monkeypatch):
     ids=["a minute", "too long", "with a pipeline"],
 )
 async def test_a_silent_client_of_the_etcd_api(has_own_call, silent_s, stays):
-    async with closed_node(Mode.OFF, LIGHT) as node:
+    async with closed_node(Mode.OFF) as node:
         server = Nghttp2Server(node.services, "127.0.0.1:0")
         await server.start()
         client = await h2.RawClient.connect(server.address)

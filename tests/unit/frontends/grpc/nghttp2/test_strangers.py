@@ -10,9 +10,9 @@ import raw_http2
 from closed_node import PIPELINE, RECOVERY_TOKEN, bearer, closed_node, token
 from etcd_calls import until
 from raw_http2 import RawClient, data, message
-from scripted_node import LIGHT
 
 from kvraft.api.access.audit import Audit
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution import strangers as module
 from kvraft.core.access_commands import AddToken, ChangeUser, Mode, SetAccess, token_digest
 from kvraft.replica.credentials import ABSENT, Credential
@@ -22,8 +22,7 @@ pytestmark = pytest.mark.asyncio
 
 call, headers = (partial(each, te="trailers") for each in (raw_http2.call, raw_http2.headers))
 ROOM = 8
-SMALL = replace(
-    LIGHT,
+SMALL = ServiceLimits(
     calls=ROOM,
     watches=1,
     stranger_calls=ROOM,
