@@ -8,8 +8,6 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent / "kvraft"
 EXEMPT = {"consensus", "storage", "cli", "scheduler.py"}
 ALLOWED = {
-    # This connects the scheduler to the event loop.
-    ("node/driver.py", "call_soon"),
     # These postpone one short callback, to avoid calling back into their caller.
     ("api/common/buffers.py", "call_soon"),
     ("api/execution/strangers.py", "call_soon"),
