@@ -12,7 +12,6 @@ from kvraft.core.lessor import Lessor
 from kvraft.core.quotas import Quotas
 from kvraft.core.results import GuardResult, InvariantResult, Refused, Result
 from kvraft.core.state import State
-from kvraft.core.versions import keeps_numbers
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan
 
 KeyWrite = KeyMutation | EtcdWrite
@@ -45,9 +44,7 @@ class Keys:
         plan = Plan(
             self.keyspace, self._leases, self.invariants, context.limits, context.revision + 1
         )
-        plan.lock_requests = self._lock_requests
-        if keeps_numbers(context.version):
-            plan.keeps_numbers = True
+        plan.lock_requests, plan.version = self._lock_requests, context.version
         if self.guards.count:
             plan.guards = self.guards
         return plan

@@ -143,6 +143,7 @@ class StateMachine:
         self._locks = LockManager(context, state, self._lessor)
         self._lifetimes = Lifetimes(context, state, self._keys, self._locks)
         self._control = AccessControl(context, state, self._keys)
+        self._tables = state.tables()
         self.revisions: list[int] = []
         """The store's revision after each command of the last entry."""
         self.changes: list[Revision] = []
@@ -307,23 +308,7 @@ class StateMachine:
         return self._control.change(command, len(self.revisions))
 
     def _discard(self, budget: int) -> None:
-        outcomes = self._deduplication.outcomes
-        for each in (
-            self._keyspace,
-            self._leases.table,
-            self._history,
-            self._deduplication.sessions.table,
-            outcomes.sequences,
-            outcomes.keyed,
-            self._lock_requests.table,
-            self._locks.ended.table,
-            self._leases.owners,
-            self._leases.foreign_keys,
-            self.access.logins.table,
-            self.access.token_deadlines.table,
-            self._lock_requests.owners,
-            self._deduplication.sessions.owners,
-        ):
+        for each in self._tables:
             if each.discarded:
                 each.discard(budget)
 

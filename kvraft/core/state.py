@@ -3,13 +3,13 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from kvraft.core.access import Access
 from kvraft.core.commands import Configure, GuardPrefix, Member, SetInvariant
 from kvraft.core.deduplication import Deduplication
 from kvraft.core.history import History
-from kvraft.core.keyspace import Keyspace
+from kvraft.core.keyspace import Keyspace, Table
 from kvraft.core.leases import Leases
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import EndedLockRequests, LockRequests
@@ -45,6 +45,17 @@ class State:
     ended: EndedLockRequests = field(default_factory=EndedLockRequests)
     deduplication: Deduplication = field(default_factory=Deduplication)
     access: Access = field(default_factory=Access)
+
+    def tables(self) -> tuple[Table[Any, Any] | History, ...]:
+        """Return everything that keeps old records while a snapshot is written."""
+        leases, requests, access = self.leases, self.lock_requests, self.access
+        sessions, outcomes = self.deduplication.sessions, self.deduplication.outcomes
+        return (
+            *(self.keyspace, self.history, leases.table, leases.owners, leases.foreign_keys),
+            *(sessions.table, sessions.owners, outcomes.sequences, outcomes.keyed),
+            *(requests.table, requests.owners, self.ended.table),
+            *(access.logins.table, access.token_deadlines.table),
+        )
 
     def successor(self, *, index: int, leap: int) -> Self:
         """Return the initial state of a new cluster restored from this state. Do not reuse `self`.

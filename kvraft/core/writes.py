@@ -63,6 +63,7 @@ from kvraft.core.results import (
     bounded,
 )
 from kvraft.core.validation import attachment_conflict, shown
+from kvraft.core.versions import FIRST_VERSION, keeps_numbers
 
 # -- A transaction's view of the keys
 
@@ -143,8 +144,8 @@ class Plan:
     held: frozenset[bytes] = frozenset()
     """The locks that the caller holds exclusively, as proven by the request's fencing tokens."""
     cause = Cause.REQUEST
-    keeps_numbers = False
-    """Whether a JSON update keeps the exact formatting of the numbers that it does not modify."""
+    version = FIRST_VERSION
+    """The cluster version."""
     _json: JsonBudget | None = None
 
     def __init__(
@@ -179,7 +180,8 @@ class Plan:
     def json(self) -> JsonBudget:
         """The command's remaining budget for parsing and writing JSON."""
         if self._json is None:
-            self._json = JsonBudget(self.limits.json_bytes, keeps_numbers=self.keeps_numbers)
+            keeps = keeps_numbers(self.version)
+            self._json = JsonBudget(self.limits.json_bytes, keeps_numbers=keeps)
         return self._json
 
     # -- writing

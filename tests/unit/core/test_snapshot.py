@@ -163,7 +163,7 @@ def test_every_attribute_of_the_machine_and_its_parts_is_stored_or_accounted_for
         *("authorizer", "blind", "caller", "user", "user_id"),  # of the present command
         *("unix_ms", "ending_leases", "ending_requests", "grants_left"),  # of the present entry
         *("audit", "changes", "commands", "lock_changes", "revisions", "rights_changed"),  # reports
-        *("requests", "sessions"),  # other names of stored tables
+        *("requests", "sessions", "tables"),  # other names of stored tables
         "next_version",  # equal to `version` between entries
         "unsettled",  # follows from the lock requests
     }
