@@ -119,6 +119,8 @@ class PipelineStream:
         self._open_bytes = self._counted = 0
         self._followed: dict[int, _Call] = {}
         """The lock requests and the incomplete long responses by call ID, which must be closed."""
+        self._large: dict[int, None] = {}
+        """IDs of the calls with an incomplete large response, oldest first."""
         self._ready: deque[_Call] = deque()
         """The calls that may have a reply."""
         self._refused: list[int] = []
@@ -356,6 +358,9 @@ class PipelineStream:
             if built is None:
                 del replies[-1]
                 self._followed[call_id] = call
+                if call.long is not None and call.long.is_large:
+                    self._large[call_id] = None
+                    call.long.is_held_back = partial(self._holds_back, call_id)
                 return 0
             if built is not into:
                 into.MergeFromString(built.SerializeToString())
@@ -364,11 +369,16 @@ class PipelineStream:
             reply.more = True
         elif call_id in self._followed or call.long is not None:
             self._followed.pop(call_id, call).close()
+            self._large.pop(call_id, None)
         self._open.discard(call_id)
         self._open_bytes -= call.size
         call.size = 0
         size: int = reply.ByteSize()
         return size
+
+    def _holds_back(self, call_id: int) -> bool:
+        """While the stream waits for its client, only its oldest large response may grow."""
+        return self._writer is not None and call_id != next(iter(self._large))
 
     def _count(self, call: _Call, now: float) -> None:
         """Record a call's latency at its first reply, and its outcome at its last reply."""

@@ -11,7 +11,7 @@ from kvraft.api.common.errors import CallError, invalid
 from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import LINEARIZABLE
 from kvraft.api.execution.executor import CommandCall, long_read
-from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse, LongResponse
+from kvraft.api.execution.long_responses import LARGE_BYTES, PATIENCE, EncodedResponse, LongResponse
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2
@@ -213,3 +213,26 @@ async def test_a_busy_pipeline_still_completes_a_long_response(node):
     await services.pipelines.serve(requests(), context(services), send)
 
     assert 1 in answered
+
+
+async def test_a_pipeline_whose_client_does_not_read_grows_only_one_large_response(services):
+    grown, answered, reads = [], set(), asyncio.Event()
+    services.pipelines.begin["get"] = lambda request: as_read(
+        long(services, 3, size=LARGE_BYTES, log=grown, name=request.key)
+    )
+    calls = [kv_pb2.PipelineCall(id=each, get={"key": b"%d" % each}) for each in range(1, 9)]
+
+    async def send(response):
+        await reads.wait()
+        answered.update(each.id for each in response.replies)
+
+    requests = messages(kv_pb2.PipelineRequest(calls=calls))
+    task = asyncio.create_task(services.pipelines.serve(requests, context(services), send))
+    await eventually(lambda: grown.count(b"1") == 3)
+    for _ in range(len(calls) * PATIENCE * 2):
+        await asyncio.sleep(0)
+    begun = set(grown)
+    reads.set()
+    await task
+
+    assert (begun, answered) == ({b"1", b"2"}, set(range(1, 9)))
