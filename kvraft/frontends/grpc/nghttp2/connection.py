@@ -242,7 +242,7 @@ class Connection(asyncio.BufferedProtocol):
             self.flush_soon()
         self._enforce_budget()
 
-    def on_request(self, stream_id: int, headers: Headers) -> None:
+    def on_request(self, stream_id: int, headers: Headers, *, has_body: bool) -> None:
         if self._is_refusing:
             return
         is_call = is_grpc(fields := dict(headers))
@@ -262,7 +262,9 @@ class Connection(asyncio.BufferedProtocol):
             self.has_served_http = True
             self._router.admit_http(stream, headers, self._caller)
             protocol = cast("asyncio.Protocol", self._http())
-            cast("HttpStream", stream).start(headers, protocol, self._transport, self._scheduler)
+            cast("HttpStream", stream).start(
+                headers, protocol, self._transport, self._scheduler, has_body=has_body
+            )
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:

@@ -52,7 +52,7 @@ _LOWEST: Final = ngh2.Priority(urgency=7)
 class Events(Protocol):
     """Receives the events of an engine."""
 
-    def on_request(self, stream_id: int, headers: Headers) -> None: ...
+    def on_request(self, stream_id: int, headers: Headers, *, has_body: bool) -> None: ...
 
     def on_data(self, stream_id: int, data: bytes) -> None: ...
 
@@ -145,7 +145,7 @@ class Engine:
                 if event.end_stream:
                     events.on_request_end(event.stream_id)
             elif kind is RequestReceived:
-                events.on_request(event.stream_id, event.headers)
+                events.on_request(event.stream_id, event.headers, has_body=not event.end_stream)
                 if event.end_stream:
                     events.on_request_end(event.stream_id)
             elif kind is StreamClosed:

@@ -47,6 +47,8 @@ class HttpStream(Stream):
         protocol: asyncio.Protocol,
         socket: asyncio.BaseTransport,
         scheduler: Scheduler,
+        *,
+        has_body: bool,
     ) -> None:
         """Connect a new protocol of the HTTP frontend, and pass the request's head to it."""
         if self.has_ended:
@@ -66,7 +68,7 @@ class HttpStream(Stream):
                 if it[0][:1] != b":" and it[0] not in _NOT_FORWARDED
             ),
         ]
-        if b"content-length" not in fields:  # the library has checked a length that is given
+        if has_body and b"content-length" not in fields:  # the library checks a given length
             self._is_chunked = True
             lines.append(b"transfer-encoding: chunked")
         self._queue(b"\r\n".join(lines) + b"\r\n\r\n")

@@ -58,8 +58,9 @@ async def test_one_connection_carries_http_and_grpc(tls, has_length):
         ({"host": "local/host"}, 421),
         ({"origin": "http://other.example"}, 403),
         ({"body": bytes(4 << 20), "content_length": str(4 << 20)}, 413),
+        ({"body": None}, 411),
     ],
-    ids=["host", "invalid host", "origin", "size"],
+    ids=["host", "invalid host", "origin", "size", "no body"],
 )
 async def test_the_checks_of_the_http_port_apply(more, status):
     async with serving() as served:
