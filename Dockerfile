@@ -12,16 +12,21 @@ RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
     && /opt/kvraft/bin/pip install --no-cache-dir --constraint constraints.txt \
         "kvraft[server,cli] @ file://$(ls /wheels/kvraft-*.whl)" \
     && cp -r /wheels /opt/kvraft/wheels
-COPY docker/entrypoint.sh docker/healthcheck.sh docker/
+COPY docker/entrypoint.sh docker/healthcheck.sh docker/recoverable.sh docker/
 # Strip the carriage returns that Git adds on Windows, because bash cannot parse them.
 RUN tr -d '\r' <docker/entrypoint.sh >/opt/kvraft/entrypoint.sh \
+    && tr -d '\r' <docker/recoverable.sh >/opt/kvraft/recoverable.sh \
     && tr -d '\r' <docker/healthcheck.sh >/opt/kvraft/healthcheck.sh
+RUN printf '#!/bin/sh\nexec python -m kvraft.cli.deploy "$@"\n' >/opt/kvraft/bin/kvraft-deploy \
+    && chmod +x /opt/kvraft/bin/kvraft-deploy
 
 # Runtime stage: contains no compiler or source tree, and runs as an unprivileged user.
 FROM python:3.11-slim-bookworm
 RUN groupadd --system --gid 10001 kvraft \
     && useradd --system --uid 10001 --gid kvraft --no-create-home --shell /usr/sbin/nologin kvraft \
     && install -d -o kvraft -g kvraft -m 0750 /var/lib/kvraft
+# A new volume takes the owner of its mount point. These are the mount points of deploy/compose.
+RUN mkdir /etc/kvraft && cd /etc/kvraft && install -d -o kvraft -g kvraft ca client-tls peer-tls setup backup private
 COPY --from=build /opt/kvraft /opt/kvraft
 ENV PATH=/opt/kvraft/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001

@@ -1,4 +1,15 @@
-# Runs one kvraft cluster in a namespace, on Kubernetes 1.27 or newer. See docs/kubernetes.md.
+# Runs one kvraft cluster in a namespace, on Kubernetes 1.27 or newer. See docs/kubernetes-manifest.md.
+# Generated from deploy/chart by scripts/generate_manifest.sh.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kvraft
+  labels: {app.kubernetes.io/name: kvraft}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: kvraft}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,16 +35,6 @@ spec:
     - {name: grpc, port: 4379}
     - {name: http, port: 4381}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: kvraft
-  labels: {app.kubernetes.io/name: kvraft}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: kvraft}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -47,7 +48,8 @@ spec:
   persistentVolumeClaimRetentionPolicy:
     whenScaled: Retain # `kubectl replace` also scales down, so Delete would destroy a quorum of volumes
     whenDeleted: Retain
-  # A rolling update of parallel pods would stop a second member while one is down. rollout.sh replaces the pods.
+  # A rolling update of parallel pods would stop a second member while one is down. The chart's hook or
+  # rollout.sh replaces the pods instead.
   updateStrategy:
     type: OnDelete
     rollingUpdate: null # removes the default values from a StatefulSet that had rolling updates
@@ -58,8 +60,6 @@ spec:
       labels: {app.kubernetes.io/name: kvraft}
     spec:
       enableServiceLinks: false # service links would inject KVRAFT_ variables that collide with the node's settings
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -67,6 +67,8 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity: # not required, so that the cluster also starts on a single machine
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -92,6 +94,12 @@ spec:
                   kvraft-0=kvraft-0.kvraft-peers:4380,kvraft-1=kvraft-1.kvraft-peers:4380,kvraft-2=kvraft-2.kvraft-peers:4380
               else
                 set -- --join=kvraft-{2,1,0}.kvraft-peers:4380 --peer-advertise "$KVRAFT_NAME.kvraft-peers:4380"
+              fi
+              # `kvraft-deploy restore` leaves a backup here. The file is deleted now, so that the restore never recurs.
+              if [[ -e /var/lib/kvraft/restore.kvraft ]]; then
+                exec 3</var/lib/kvraft/restore.kvraft
+                rm /var/lib/kvraft/restore.kvraft || exit
+                set -- "$@" --restore /dev/fd/3
               fi
               trap 'kill $!; wait $!; exit $?' TERM
               kvraft serve "$@" &

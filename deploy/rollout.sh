@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Replaces the outdated pods of the StatefulSet kvraft one at a time, and never stops a member while another is down.
-# See docs/kubernetes.md.
+# See docs/kubernetes-manifest.md.
 #
 #   [TIMEOUT=SECONDS] rollout.sh [KUBECTL OPTION...]     for example: rollout.sh --namespace shop
 #
@@ -10,9 +10,10 @@ set -euo pipefail
 options=("$@")
 timeout=${TIMEOUT:-600}
 
-# Runs in a pod, and prints the voters that are down or disconnected. The first argument is the pod that is about to
-# stop, and the others are the ready pods. Readiness alone would miss a member without a pod, and a member that still
-# dials a replaced pod's old address.
+# Runs in each ready pod, and prints the voters that are down, or disconnected from that pod's node. The first argument
+# is the pod that is about to stop, and the others are the ready pods. Readiness alone would miss a member without a
+# pod, and a member that still dials a replaced pod's old address. A pod asks only its own node, because the other nodes'
+# TLS settings can differ during a rollout.
 read -rd '' MISSING_VOTERS <<'END' || true
 import os, sys
 from kvraft_client import Client, KvraftError
@@ -22,15 +23,13 @@ names = {"cluster": "CLUSTER", "ca": "TLS_CA", "cert": "TLS_CERT", "key": "TLS_K
 access = {option: os.environ.get(f"KVRAFT_{name}") or None for option, name in names.items()}
 leaving, *ready = sys.argv[1:]
 try:
-    with Client(os.environ["KVRAFT_ENDPOINTS"], **access) as kv:
-        voters = {it.name: it.endpoint for it in kv.members() if not it.is_learner and it.name != leaving}
+    with Client(os.environ.get("KVRAFT_ADVERTISE") or os.environ["KVRAFT_ENDPOINTS"], **access) as kv:
+        voters = [it.name for it in kv.members() if not it.is_learner and it.name != leaving]
+        own = kv.status()[0]
 except KvraftError as error:
     sys.exit(str(error))
-up = {}
-if endpoints := [endpoint for name, endpoint in voters.items() if endpoint and name in ready]:
-    with Client(endpoints, **access) as kv:
-        up = {it.name: {peer.name for peer in it.peers if peer.connected} for it in kv.status() if it.quorum_reachable}
-print(*(name for name in voters if name not in up or up.keys() - {name} - up[name]), end="")
+up = {own.name, *(peer.name for peer in own.peers if peer.connected)} if own.quorum_reachable else ()
+print(*(name for name in voters if name not in ready or name not in up), end="")
 END
 
 REVISION='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision}'
@@ -67,7 +66,7 @@ read_pods() {
 # Sets `next` to the pod that can be replaced now, or to "" if all pods are current. If the rollout must wait, sets
 # `reason` and fails.
 choose_next() {
-    local missing
+    local pod missing
     reason="Kubernetes has not processed the latest change of the StatefulSet"
     read_pods || return 1
     next=$stopped
@@ -77,10 +76,13 @@ choose_next() {
     reason="no pod is ready"
     ((${#ready[@]})) || return 1
     next=${unready:-$outdated}
-    reason="${ready[0]} cannot list the members"
-    missing=$(kube exec "${ready[0]}" -c kvraft -- python -c "$MISSING_VOTERS" "$next" "${ready[@]}") || return 1
-    reason="these members are down or disconnected: $missing"
-    [[ -z $missing ]]
+    for pod in "${ready[@]}"; do
+        [[ $pod != "$next" ]] || ((${#ready[@]} == 1)) || continue
+        reason="$pod cannot list the members"
+        missing=$(kube exec "$pod" -c kvraft -- python -c "$MISSING_VOTERS" "$next" "${ready[@]}") || return 1
+        reason="these members are down or disconnected: $missing"
+        [[ -z $missing ]] || return 1
+    done
 }
 
 while :; do

@@ -14,7 +14,9 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 ROOT_PAGES = sorted(ROOT.glob("*.md"))
-DOWNLOADS = sorted(ROOT.glob("monitoring/*")) + sorted(ROOT.glob("deploy/*.*"))
+DOWNLOADS = sorted(
+    path for each in ("monitoring/*", "deploy/*.*", "deploy/compose/*") for path in ROOT.glob(each)
+)
 CODE_OR_LINK = re.compile(
     r"^```.*?^```|\[([^][]*)\]\(([^)#:\s]+)(#[^)]*)?\)", re.MULTILINE | re.DOTALL
 )

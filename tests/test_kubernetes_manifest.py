@@ -11,16 +11,19 @@ import yaml
 from kubernetes_validate.utils import ValidationError, latest_version, validate
 from released import text_of
 
+from kvraft.cli.deploy.restore import STAGED
 from kvraft.config import load, misspelt
 from kvraft.node.server import REMOVED_STATUS
 
 ROOT = Path(__file__).resolve().parents[1]
 MANIFEST = "deploy/kubernetes.yaml"
 OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))
-PEERS, CLIENTS, BUDGET, SET = OBJECTS
+BUDGET, PEERS, CLIENTS, SET = OBJECTS
 POD = SET["spec"]["template"]["spec"]
 (CONTAINER,) = POD["containers"]
-(OLDEST,) = re.findall(r"Kubernetes ([\d.]+) or newer", (ROOT / "docs/kubernetes.md").read_text())
+(OLDEST,) = re.findall(
+    r"Kubernetes ([\d.]+) or newer", (ROOT / "docs/kubernetes-manifest.md").read_text()
+)
 PORTS = [each["containerPort"] for each in CONTAINER["ports"]]
 
 
@@ -151,3 +154,15 @@ def test_the_longest_namespace_gives_valid_settings(tmp_path):
 
     assert config.cluster.startswith("kvraft.nnn")
     assert config.advertise in variables["KVRAFT_ENDPOINTS"].split(", ")
+
+
+def test_a_restore_happens_at_one_start_only(tmp_path, monkeypatch):
+    *shell, script = CONTAINER["command"]
+    moved = script.replace(str(STAGED.parent), str(tmp_path))
+    monkeypatch.setitem(CONTAINER, "command", [*shell, moved])
+    (tmp_path / STAGED.name).write_text("the backup")
+    node = 'if [ "$4" = --restore ]; then cat "$5"; fi'
+
+    outputs = [start("kvraft-0", tmp_path, node).communicate()[0] for _ in range(2)]
+
+    assert outputs == ["the backup", ""]

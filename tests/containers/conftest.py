@@ -18,3 +18,14 @@ def pytest_sessionfinish(session, exitstatus):
     if only_skipped and exitstatus == pytest.ExitCode.OK:
         reporter.write_line(f"\n{NOTHING_TESTED}", red=True)
         session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
+
+
+@pytest.fixture(scope="session")
+def show(pytestconfig):
+    """Return a function that prints a line, even if the test passes."""
+
+    def line(text):
+        with pytestconfig.pluginmanager.get_plugin("capturemanager").global_and_fixture_disabled():
+            print(f"\n    {text}", end=" ", flush=True)  # noqa: T201
+
+    return line

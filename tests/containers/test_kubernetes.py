@@ -1,4 +1,4 @@
-"""The commands of docs/kubernetes.md on a real Kubernetes, under a steady writer with a lock.
+"""The commands of docs/kubernetes-manifest.md on a real Kubernetes, under a writer with a lock.
 
 The tests run only in the context KVRAFT_TEST_KUBE_CONTEXT, in namespaces of their own. The cluster
 needs a default storage class and the image KVRAFT_TEST_IMAGE, and must allow NET_ADMIN. If
@@ -8,172 +8,61 @@ KVRAFT_TEST_OLD_IMAGE names an image of kvraft 0.3, the upgrade test starts from
 import json
 import os
 import re
-import secrets
-import time
 from contextlib import contextmanager
-from itertools import pairwise
 
 import pytest
 from kubernetes_namespace import (
+    CONTEXT,
     IMAGE,
     MANIFEST,
+    OPEN_CLIENT,
     ROOT,
-    Namespace,
     container_of,
+    diagnosed,
     is_ready,
+    namespace,
     poll,
-    program,
     started_at,
     uids,
 )
 from released import text_of
+from writer_checks import PARTITION_S, Writer
 
-CONTEXT = os.environ.get("KVRAFT_TEST_KUBE_CONTEXT")
 OLD_IMAGE = os.environ.get("KVRAFT_TEST_OLD_IMAGE") or IMAGE
 pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
     pytest.mark.timeout(900),
 ]
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
+PAGE = (ROOT / "docs/kubernetes-manifest.md").read_text()
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-START, BOOTSTRAP, UPGRADE, RESTART, GROW, SHRINK, REPLACE_VOLUME, RECREATE, EXPAND = BLOCKS
-WAIT_S = 5.0
-"""The longest time between two acknowledged writes while a majority of pods runs."""
+START, BOOTSTRAP, UPGRADE, RESTART, GROW, SHRINK, REPLACE_VOLUME, *OTHERS = BLOCKS
+BACKUP, RESTORE, RECREATE, EXPAND = OTHERS
 RECOVERY_S = 40.0
 """The longest time from the return of a majority of pods to the next acknowledged write."""
-PARTITION_S = 15.0
-"""Longer than the TTL of the writer's lock."""
 NO_IMAGE = "INVALID"
 """An image name that fails without a request to any registry."""
-STORED_KEYS = """
-from kvraft_client import Client
-with Client("kvraft:4379") as kv:
-    print(*(entry.key.decode() for entry in kv.list("")))
-"""
 
 
 def scale(replicas):
     return f"kubectl scale statefulset kvraft --replicas {replicas}"
 
 
-def acknowledged_since(kind, before, events):
-    """Return one connection's acknowledged writes, starting with the last of those in `before`."""
-    old, every = (
-        [it for it in each if it["kind"] == kind and "key" in it] for each in (before, events)
-    )
-    return every[len(old) - 1 :]
-
-
-def longest_wait(writes):
-    """Return the longest time between two writes, and when it ended."""
-    return max((after["at"] - last["at"], after["at"]) for last, after in pairwise(writes))
-
-
-class Writer:
-    """The pod that runs kubernetes_writer.py, and the checks of its writes."""
-
+class ManifestWriter(Writer):
     def __init__(self, kube, show):
-        self._kube, self._show = kube, show
-        container = {"name": "writer", "image": IMAGE, "command": program("kubernetes_writer")}
-        container["resources"] = {"requests": {"cpu": "200m"}}
-        spec = {"containers": [container], "restartPolicy": "Never"}
-        spec |= {"enableServiceLinks": False, "terminationGracePeriodSeconds": 0}
-        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer"}, "spec": spec}
-        kube.run("kubectl create -f -", json.dumps(pod))
-        poll(lambda: started_at(kube.get("pod writer")), "the writer's pod")
-
-    def _events(self):
-        lines = self._kube.run("kubectl logs writer").split("\n")[:-1]
-        return [json.loads(line) for line in lines if line.startswith("{")]
-
-    def _await_writes(self):
-        """Wait until each connection has had a new write acknowledged; return all events."""
-        known = len(self._events())
-
-        def written():
-            events = self._events()
-            kinds = {each["kind"] for each in events[known:] if "key" in each}
-            return kinds == {"grpc", "http", "keepalive"} and events
-
-        return poll(written, "acknowledged writes")
-
-    @contextmanager
-    def _step(self, name):
-        """Check that a step loses no write, and print its figures, which fill the yielded dict."""
-        before, began, figures = self._await_writes(), time.monotonic(), {}
-        yield figures
-        events = self._await_writes()
-        stored = self._kube.run("kubectl exec -i writer -- python -", STORED_KEYS).split()
-        acknowledged = {each["key"] for each in events if "key" in each}
-        lost = acknowledged.difference(stored)
-        writes = acknowledged_since("grpc", before, events)
-        errors = [each for each in events[len(before) :] if "error" in each]
-        figures["wait_s"], figures["resumed"] = longest_wait(writes)
-        figures["http_wait_s"], _ = longest_wait(acknowledged_since("keepalive", before, events))
-        figures["kept_lock"] = writes[0]["token"] == writes[-1]["token"]
-        figures["http_errors"] = [each for each in errors if each["kind"] != "grpc"]
-        self._show(
-            f"{name}: took {time.monotonic() - began:.0f} s; lost {len(lost)} of "
-            f"{len(acknowledged)} writes; longest wait {figures['wait_s']:.1f} s; lock "
-            f"{'kept' if figures['kept_lock'] else 'lost'}; "
-            f"{len(figures['http_errors'])} HTTP errors; longest HTTP wait "
-            f"{figures['http_wait_s']:.1f} s"
-        )
-        assert not lost
-
-    @contextmanager
-    def undisturbed(self, name, *, http=True):
-        """Check a step that keeps a majority. With `http`, no HTTP request may fail either."""
-        with self._step(name) as figures:
-            yield
-        assert figures["wait_s"] <= WAIT_S
-        assert figures["kept_lock"]
-        assert figures["http_wait_s"] < PARTITION_S
-        assert not (http and figures["http_errors"]), figures["http_errors"]
+        super().__init__(kube.start_writer(OPEN_CLIENT, "shop/"), show, http=True)
+        self._kube = kube
 
     @contextmanager
     def recovering(self, name):
         """Check a step that stops a majority of three pods, and starts them again."""
-        with self._step(name) as figures:
+        with self.step(name) as figures:
             yield
             pods = self._kube.await_pods(3)
         _, majority_at, _ = sorted(map(started_at, pods.values()))
         recovery_s = figures["resumed"] - majority_at
         self._show(f"{name}: writes resumed {recovery_s:.0f} s after a majority of pods ran")
         assert recovery_s <= RECOVERY_S
-
-
-@contextmanager
-def namespace(length, folder):
-    name = f"kvraft-test-{secrets.token_hex(4)}".ljust(length, "x")
-    kube = Namespace(CONTEXT, name, folder)
-    kube.run(f"kubectl create namespace {name}")
-    try:
-        poll(lambda: kube.attempt("kubectl get sa default").returncode == 0, "the service account")
-        yield kube
-    finally:
-        kube.run(f"kubectl delete namespace {name} --wait=false")
-
-
-@contextmanager
-def diagnosed(kube):
-    """Print the pods' logs after the block; pytest shows them if the test fails."""
-    try:
-        yield
-    finally:
-        print(kube.diagnosis())  # noqa: T201
-
-
-@pytest.fixture(scope="module")
-def show(pytestconfig):
-    """Return a function that prints a line, even if the test passes."""
-
-    def line(text):
-        with pytestconfig.pluginmanager.get_plugin("capturemanager").global_and_fixture_disabled():
-            print(f"\n    {text}", end=" ")  # noqa: T201
-
-    return line
 
 
 class TestNewInstallation:
@@ -195,7 +84,7 @@ class TestNewInstallation:
                 assert not any(map(is_ready, pods.values()))
                 kube.run(BOOTSTRAP)
                 kube.await_pods(3)
-                writer = Writer(kube, show)
+                writer = ManifestWriter(kube, show)
             yield kube, writer
 
     @pytest.fixture
@@ -240,7 +129,7 @@ class TestNewInstallation:
         assert uids(kube.claims()) == claims
 
     def test_a_rollout_with_one_pod_down_stops_no_second_pod(self, kube, writer):
-        restart, rollout = RESTART.splitlines()
+        restart, rollout = RESTART.split("&&")
         before = uids(kube.pods())
         healthy = {name: before[name] for name in ("kvraft-1", "kvraft-2")}
         with writer.undisturbed("failure of one pod", http=False):
@@ -308,6 +197,16 @@ class TestNewInstallation:
                 kube.claims()["data-kvraft-1"]["spec"]["resources"]["requests"]["storage"] == "2Gi"
             )
 
+    def test_a_backup_is_restored_into_another_namespace(self, kube, tmp_path):
+        kube.run(f"kubectl exec kvraft-0 -- kvraft put restored yes\n{BACKUP}")
+        with namespace(0, tmp_path) as new, diagnosed(new):
+            (tmp_path / "backup.kvraft").write_bytes((kube.folder / "backup.kvraft").read_bytes())
+            new.write_manifest()
+            new.run(START)
+            new.await_pods(3, lambda pod: container_of(pod).get("started"))
+            new.run(RESTORE)
+            assert "yes" in new.run("kubectl exec kvraft-2 -- kvraft get restored")
+
 
 def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_path, show):
     def owners():
@@ -324,7 +223,7 @@ def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_pat
         kube.await_pods(3, started_at)
         poll(lambda: not kube.attempt("kubectl exec kvraft-0 -- kvraft begin").returncode, "begin")
         pods, claims = uids(kube.await_pods(3)), uids(kube.claims())
-        writer = Writer(kube, show)
+        writer = ManifestWriter(kube, show)
 
         # A pod that is being scaled down owns its claim, which would be deleted with the pod.
         with writer.undisturbed("applying over the manifest of 0.3", http=False):

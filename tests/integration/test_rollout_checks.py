@@ -1,11 +1,17 @@
 """The commands with which a rollout decides whether to go on, on real nodes."""
 
 import json
+import os
 import re
 import shlex
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
+import trustme
 from command_line import kvraft
+from waiting import until
 
 from kvraft.cli.admin import local_cluster, operate
 from kvraft_client import Client
@@ -13,6 +19,8 @@ from kvraft_client.testing import LocalCluster
 
 pytestmark = pytest.mark.slow
 
+SCRIPT = (Path(__file__).resolve().parents[2] / "deploy/rollout.sh").read_text()
+(MISSING_VOTERS,) = re.findall(r"<<'END' \|\| true\n(.*?)^END$", SCRIPT, re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 60.0
 
 
@@ -37,6 +45,25 @@ def test_the_checks_fail_while_a_member_is_down_or_outdated(cluster, monkeypatch
     assert "do not respond, or have no data: n3" in waited.stderr
     assert "n3 is unreachable" in checked.stderr
     assert "either hold or --check" in run("upgrade hold --check").stderr
+
+
+def test_the_rollout_script_goes_on_while_only_some_nodes_have_client_tls(cluster, tmp_path):
+    ca, (first, second, third) = trustme.CA(), cluster.nodes
+    ca.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
+    ca.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem := tmp_path / "pem")
+    local_cluster.stop([first])
+    tls = ("--client-tls-auth=none", f"--client-tls-cert={pem}", f"--client-tls-key={pem}")
+    local_cluster.start(cluster, tls)
+
+    def missing(node, **variables):
+        command = [sys.executable, "-c", MISSING_VOTERS, "n2", "n1", "n2", "n3"]
+        pod = {**os.environ, "KVRAFT_ADVERTISE": node.endpoint, **variables}
+        done = subprocess.run(command, env=pod, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    until(lambda: missing(first, KVRAFT_TLS_CA=str(trusted)) == missing(third) == "", TIMEOUT_S)
+    local_cluster.stop([third])
+    until(lambda: missing(second) == "n3", TIMEOUT_S)
 
 
 NEEDS = {

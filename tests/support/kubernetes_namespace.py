@@ -1,19 +1,26 @@
-"""A namespace on a real Kubernetes, in which tests type the commands of docs/kubernetes.md."""
+"""A namespace on a real Kubernetes, in which tests type the commands of the manual."""
 
 import json
 import os
 import re
+import secrets
 import shlex
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from writer_checks import Application
+
 ROOT = Path(__file__).resolve().parents[2]
+CONTEXT = os.environ.get("KVRAFT_TEST_KUBE_CONTEXT", "")
+API = os.environ.get("KVRAFT_TEST_KUBE_API", "")
+"""The chart's value `apiServer`."""
 MANIFEST = "deploy/kubernetes.yaml"
 MANIFEST_IMAGE = "kvraft:local"
 IMAGE = os.environ.get("KVRAFT_TEST_IMAGE") or MANIFEST_IMAGE
@@ -22,12 +29,17 @@ LIMIT_S = 240.0
 """Time limit for pods to reach a state, which includes pulling the image and binding volumes."""
 POLL_S = 1.0
 SMALLER = {
-    "requests: {cpu: 500m, memory: 1Gi}": "requests: {cpu: 200m, memory: 128Mi}",
+    "requests: {cpu: 500m, memory: 1Gi}": "requests: {cpu: 50m, memory: 128Mi}",
+    "cpu: 500m #": "cpu: 100m #",
     "4Gi": "1Gi",
     "8Gi": "2Gi",
 }
-"""Replacements in the manifest and the commands, so that five pods fit on a small machine."""
+"""Replacements in the manifest, the values and the commands, so that a small machine suffices."""
 Object = dict[str, Any]
+OPEN_CLIENT = {
+    "enableServiceLinks": False,
+    "containers": [{"env": [{"name": "KVRAFT_ENDPOINTS", "value": "kvraft:4379"}]}],
+}
 
 
 def smaller(text: str) -> str:
@@ -71,28 +83,39 @@ def uids(objects: dict[str, Object]) -> dict[str, str]:
 
 
 class Namespace:
-    """Runs commands in `folder`, with a `kubectl` that is bound to one context and namespace."""
+    """Runs commands in `folder`. Its `kubectl` and `helm` use one context and namespace."""
 
     def __init__(self, context: str, name: str, folder: Path) -> None:
-        self.name, self._folder = name, folder
-        kubectl = shutil.which("kubectl")
-        assert kubectl, "KVRAFT_TEST_KUBE_CONTEXT is set, but kubectl is not installed"
-        bound = folder / "kubectl"
-        words = shlex.join([kubectl, "--context", context, "--namespace", name])
-        bound.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
-        bound.chmod(0o755)
+        self.name, self.folder = name, folder
+        for tool, option in (("kubectl", "--context"), ("helm", "--kube-context")):
+            found = shutil.which(tool)
+            assert found, f"KVRAFT_TEST_KUBE_CONTEXT is set, but {tool} is not installed"
+            words = shlex.join([found, option, context, "--namespace", name])
+            (folder / tool).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+            (folder / tool).chmod(0o755)
         self._environment = {**os.environ, "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
         shutil.copytree(ROOT / "deploy", folder / "deploy")
+        values = folder / "deploy/chart/values.yaml"
+        values.write_text(
+            smaller(values.read_text()).replace('apiServer: ""', f'apiServer: "{API}"')
+        )
 
     def write_manifest(self, image: str = IMAGE, text: str | None = None) -> None:
         """Put an image into the manifest, or into the `text` of another manifest."""
         text = text or (ROOT / MANIFEST).read_text()
-        (self._folder / MANIFEST).write_text(smaller(text).replace(MANIFEST_IMAGE, image))
+        (self.folder / MANIFEST).write_text(smaller(text).replace(MANIFEST_IMAGE, image))
 
     def attempt(self, commands: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            ["bash", "-e", "-o", "pipefail", "-c", smaller(commands)],
-            cwd=self._folder,
+            [
+                "bash",
+                "-e",
+                "-o",
+                "pipefail",
+                "-c",
+                smaller(commands).replace(MANIFEST_IMAGE, IMAGE),
+            ],
+            cwd=self.folder,
             env=self._environment,
             input=stdin,
             capture_output=True,
@@ -134,6 +157,26 @@ class Namespace:
         """Return what `kvraft status` in a pod shows, by node name."""
         shown = json.loads(self.run(f"kubectl exec {pod} -- kvraft --timeout 10 status -o json"))
         return {node["name"]: node for node in shown["nodes"]}
+
+    def start_pod(self, name: str, spec: Object, command: list[str]) -> None:
+        """Run a command in a new pod. `spec` has one container, which gets the image."""
+        container = spec["containers"][0] | {"name": name, "image": IMAGE, "command": command}
+        container["resources"] = {"requests": {"cpu": "100m"}}
+        spec = spec | {"containers": [container], "restartPolicy": "Never"}
+        spec["terminationGracePeriodSeconds"] = 1
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+        self.run(f"kubectl delete pod {name} --ignore-not-found")
+        self.run("kubectl create -f -", json.dumps(pod))
+
+    def start_writer(self, spec: Object, prefix: str) -> Application:
+        """Start steady_writer.py in the pod `writer`, in place of an earlier one."""
+        self.start_pod("writer", spec, [*program("steady_writer"), prefix, "http"])
+        poll(lambda: started_at(self.get("pod writer")), "the writer's pod")
+        return Application(
+            prefix,
+            lambda: self.run("kubectl logs writer"),
+            lambda code: self.run("kubectl exec -i writer -- python -", code),
+        )
 
     def pod_serving(self, client: str) -> str | None:
         """Return the pod that has gRPC connections from the pod `client`, if exactly one has."""
@@ -178,6 +221,29 @@ class Namespace:
         """Return the state and the latest log lines of all pods, for a failed test."""
         done = self.attempt(
             "kubectl get pods,pvc -o wide\n"
-            f"kubectl logs {SELECTOR} --prefix --tail 60 --ignore-errors"
+            f"kubectl logs {SELECTOR} --prefix --tail 60 --ignore-errors\n"
+            "kubectl logs --selector app.kubernetes.io/name=kvraft-hook --prefix --tail 30"
         )
         return done.stdout + done.stderr
+
+
+@contextmanager
+def namespace(length: int, folder: Path) -> Iterator[Namespace]:
+    """Create a namespace whose name has at least `length` characters, and delete it afterwards."""
+    name = f"kvraft-test-{secrets.token_hex(4)}".ljust(length, "x")
+    kube = Namespace(CONTEXT, name, folder)
+    kube.run(f"kubectl create namespace {name}")
+    try:
+        poll(lambda: kube.attempt("kubectl get sa default").returncode == 0, "the service account")
+        yield kube
+    finally:
+        kube.run(f"kubectl delete namespace {name} --wait=false")
+
+
+@contextmanager
+def diagnosed(kube: Namespace) -> Iterator[None]:
+    """Print the pods' logs after the block; pytest shows them if the test fails."""
+    try:
+        yield
+    finally:
+        print(kube.diagnosis())  # noqa: T201

@@ -1,20 +1,25 @@
-"""The application of the Kubernetes tests: a pod that writes steadily through the service `kvraft`.
+"""The application of the container tests, which writes steadily to keys under a prefix.
 
-It prints one JSON line for each write. Its gRPC writes are fenced by a lock, and its HTTP writes
-use both a persistent connection and new connections.
+It prints one JSON line for each write. Its gRPC writes are fenced by a lock. With the argument
+`http`, it also writes to the service `kvraft`, over a persistent connection and over new ones.
 """
 
 import itertools
 import json
+import os
+import ssl
 import sys
 import threading
 import time
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from pathlib import Path
 
 from kvraft_client import Client, KvraftError, LockLost
 
 PAUSE_S = 0.1
 HTTP_TIMEOUT_S = 5.0
+PREFIX = f"{sys.argv[1]}{time.time_ns()}/"
+"""Differs after each restart."""
 
 
 def report(kind: str, **fields: object) -> None:
@@ -23,9 +28,15 @@ def report(kind: str, **fields: object) -> None:
 
 
 def write_over_http(kind: str, headers: dict[str, str]) -> None:
-    connection = HTTPConnection("kvraft", 4381, timeout=HTTP_TIMEOUT_S)
+    if ca := os.environ.get("KVRAFT_TLS_CA"):
+        context = ssl.create_default_context(cafile=ca)
+        connection = HTTPSConnection("kvraft", 4381, timeout=HTTP_TIMEOUT_S, context=context)
+    else:
+        connection = HTTPConnection("kvraft", 4381, timeout=HTTP_TIMEOUT_S)
     for number in itertools.count():
-        key = f"{kind}/{number}"
+        key = f"{PREFIX}{kind}/{number}"
+        if file := os.environ.get("KVRAFT_TOKEN_FILE"):
+            headers["Authorization"] = f"Bearer {Path(file).read_text().strip()}"
         try:
             connection.request("PUT", f"/v1/kv/{key}", b"x", headers)
             response = connection.getresponse()
@@ -40,11 +51,11 @@ def write_over_http(kind: str, headers: dict[str, str]) -> None:
 
 
 def write_under_lock() -> None:
-    keys = (f"grpc/{number}" for number in itertools.count())
-    with Client("kvraft:4379") as kv:
+    keys = (f"{PREFIX}grpc/{number}" for number in itertools.count())
+    with Client.from_env() as kv:
         while True:
             try:
-                with kv.lock("writer", wait=60) as lock:
+                with kv.lock(f"{PREFIX}writer", wait=60) as lock:
                     while not lock.lost.is_set():
                         write(kv, next(keys), lock)
             except KvraftError as error:
@@ -66,5 +77,6 @@ def write(kv: Client, key: str, lock) -> None:
 
 if __name__ == "__main__":
     for arguments in (("keepalive", {}), ("http", {"Connection": "close"})):
-        threading.Thread(target=write_over_http, args=arguments, daemon=True).start()
+        if "http" in sys.argv:
+            threading.Thread(target=write_over_http, args=arguments, daemon=True).start()
     write_under_lock()

@@ -1,0 +1,82 @@
+"""`kvraft-deploy`, the image's command for the Helm chart and for the closed Compose project."""
+
+import json
+import os
+import sys
+from argparse import ArgumentParser, Namespace
+from collections.abc import Sequence
+from pathlib import Path
+
+from kvraft.cli.deploy import certificates, setup
+from kvraft.cli.deploy.compose import Compose
+from kvraft.cli.deploy.kubernetes import Kubernetes
+from kvraft.cli.deploy.kubernetes_api import Api
+from kvraft.cli.deploy.restore import stage
+from kvraft.cli.deploy.site import DeployError
+from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.output import count_of_keys
+from kvraft_client.errors import KvraftError
+
+CA_STEPS = {
+    "add": certificates.add_ca,
+    "switch": certificates.switch_ca,
+    "retire": certificates.retire_ca,
+}
+
+
+def _parser() -> ArgumentParser:
+    parser = ArgumentParser(prog="kvraft-deploy", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    add = commands.add_parser
+    add("rotate-token", help="replace a token").add_argument("name", choices=[*setup.USERS])
+    add("renew", help="replace the nodes' certificates")
+    add("ca", help="replace the CAs in three steps").add_argument("step", choices=[*CA_STEPS])
+    add("restore", help="in a node's container: restore the backup on stdin at the next start")
+    add("recover", help="Compose: replace invalid tokens, and switch access control on")
+    hook = add("hook", help="used by the chart and by compose.yaml")
+    hook.add_argument("time", choices=["before", "after"], help="relative to the nodes' start")
+    return parser
+
+
+def _restore() -> None:
+    if not (data_dir := os.environ.get("KVRAFT_DATA_DIR")):
+        raise DeployError("KVRAFT_DATA_DIR is not set: run this command in a node's container")
+    keys = stage(sys.stdin.buffer, Path(data_dir))
+    tell(f"the node restores {count_of_keys(keys)} at its next start")
+
+
+def _run(given: Namespace) -> None:
+    values = os.environ.get("CHART_VALUES")
+    site = Kubernetes(Api(), json.loads(values)) if values else Compose()
+    match given.command, site:
+        case "restore", _:
+            _restore()
+        case "hook", _:
+            (site.before if given.time == "before" else site.after)()
+        case _ if not site.is_secure or not site.read("peer-tls"):
+            raise DeployError("this command runs only in the admin container of a closed cluster")
+        case "recover", Compose() as project:
+            project.recover()
+        case "recover", _:
+            raise DeployError("on Kubernetes, delete the Secret kvraft-admin and run helm upgrade")
+        case "rotate-token", _:
+            setup.rotate_token(site, given.name)
+        case "renew", _:
+            certificates.renew(site)
+            tell("all running nodes use their new certificates")
+        case "ca", _:
+            CA_STEPS[given.step](site)
+            tell("all running nodes have loaded the change")
+
+
+def main(arguments: Sequence[str]) -> int:
+    try:
+        _run(_parser().parse_args(arguments))
+    except (DeployError, KvraftError, OSError) as error:
+        tell(f"error: {error}")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

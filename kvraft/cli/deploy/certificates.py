@@ -1,0 +1,206 @@
+"""Issues, checks and rotates the nodes' certificates, with the `openssl` program of the image.
+
+Each port has a CA of its own. Its secret holds the signing key and certificate (`ca.pem`), the CA
+that will replace it (`next.pem`), and the certificates that are trusted (`trusted.crt`).
+"""
+
+import os
+import re
+import secrets
+import socket
+import ssl
+import subprocess
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
+
+PORTS: Final = {"client": CLIENT_PORT, "peer": PEER_PORT}
+CA_DAYS: Final = 3_650
+NODE_DAYS: Final = 365
+TLS_FILES: Final = ("ca.crt", "tls.key", "tls.crt")
+_NEW_KEY: Final = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -out -"
+
+
+def provide(site: Site) -> None:
+    """Create the CAs and certificates that do not exist yet."""
+    for port in site.issued_ports:
+        if site.read(f"{port}-tls"):
+            continue
+        if not site.read(f"{port}-ca"):
+            ca = _new_ca(port)
+            site.write(f"{port}-ca", {"ca.pem": ca, "trusted.crt": _certificates(ca)[0]})
+        _issue(site, port)
+
+
+def check(client: Secret, peer: Secret, host: str) -> None:
+    """Refuse certificates with which a client could act as a node, or which `host` cannot use."""
+    for port, secret in (("client", client), ("peer", peer)):
+        if not all(map(secret.get, TLS_FILES)):
+            raise DeployError(f"the {port} port's Secret must exist, with {', '.join(TLS_FILES)}")
+        shown = _openssl("x509 -in crt -noout -ext basicConstraints", {"crt": secret["tls.crt"]})
+        if "CA:TRUE" in shown or "PRIVATE KEY" in secret["ca.crt"]:
+            raise DeployError(
+                f"the {port} port's Secret contains the key of a CA, which must not reach the "
+                "nodes; name a Secret with a certificate that the CA has issued"
+            )
+        if not _is_trusted(secret["tls.crt"], secret["ca.crt"]):
+            raise DeployError(
+                f"the {port} port's certificate has expired, or is not signed by its ca.crt"
+            )
+    if _is_trusted(client["tls.crt"] + client["ca.crt"], peer["ca.crt"]) or (
+        _public_keys(client["ca.crt"]) & _public_keys(peer["ca.crt"])
+    ):
+        raise DeployError(
+            "the client port and the peer port share a CA, so any client certificate could act as "
+            "a node; issue the peers' certificate from a CA of its own"
+        )
+    if not _is_trusted(client["tls.crt"], client["ca.crt"], f"-verify_hostname {host}"):
+        raise DeployError(f"the client port's certificate must have a name that matches {host}")
+
+
+def renew(site: Site) -> None:
+    """Give the nodes new certificates, and wait until the running nodes use them."""
+    _change(site, lambda _port, ca: ca)
+
+
+def add_ca(site: Site) -> None:
+    """Create the next CAs, which nodes and clients trust in addition to the present ones."""
+
+    def added(port: str, ca: Secret) -> Secret:
+        following = ca.get("next.pem") or _new_ca(port)
+        trusted = dict.fromkeys(_certificates(ca["trusted.crt"] + following))
+        return {**ca, "next.pem": following, "trusted.crt": "".join(trusted)}
+
+    _change(site, added)
+
+
+def switch_ca(site: Site) -> None:
+    """Issue the nodes' certificates from the CAs that `add_ca` has created."""
+
+    def switched(_port: str, ca: Secret) -> Secret:
+        if len(_certificates(ca["trusted.crt"])) == 1:
+            raise DeployError("there is no new CA to switch to: run `kvraft-deploy ca add` first")
+        return {"ca.pem": ca.get("next.pem", ca["ca.pem"]), "trusted.crt": ca["trusted.crt"]}
+
+    renew(site)  # an interrupted `add_ca` may have left a node that does not trust the new CA
+    _change(site, switched)
+
+
+def retire_ca(site: Site) -> None:
+    """Stop trusting the CAs that `switch_ca` has replaced."""
+
+    def retired(_port: str, ca: Secret) -> Secret:
+        if "next.pem" in ca:
+            raise DeployError("the old CA is still in use: run `kvraft-deploy ca switch` first")
+        return {"ca.pem": ca["ca.pem"], "trusted.crt": _certificates(ca["ca.pem"])[0]}
+
+    renew(site)  # an interrupted `switch_ca` may have left a node with an old certificate
+    _change(site, retired)
+
+
+def _change(site: Site, change: Callable[[str, Secret], Secret]) -> None:
+    """Change the CAs, and issue new certificates.
+
+    A node loads its CA file together with its certificate. A node that presents the new certificate
+    has therefore loaded the changed CAs too.
+    """
+    present = {port: site.read(f"{port}-ca") for port in site.issued_ports}
+    if not site.is_secure or not present or not all(present.values()):
+        raise DeployError("this installation has no CA of its own: use your certificates' issuer")
+    for port, ca in {port: change(port, ca) for port, ca in present.items()}.items():
+        site.write(f"{port}-ca", ca)
+        _issue(site, port)
+    wanted = {port: site.read(f"{port}-tls") for port in present}
+
+    def obstacle() -> str | None:
+        site.deliver()
+        own_ca = os.environ.get("KVRAFT_TLS_CA")
+        if own_ca and "client" in wanted and Path(own_ca).read_text() != wanted["client"]["ca.crt"]:
+            return "this container has not received the CA file yet"
+        for host in site.running_hosts():
+            for port, secret in wanted.items():
+                if _presented(host, PORTS[port]) != ssl.PEM_cert_to_DER_cert(secret["tls.crt"]):
+                    return f"{host} does not present its new {port} certificate yet"
+        return None
+
+    wait(obstacle)
+
+
+def _new_ca(port: str) -> str:
+    """Return a new CA's key and certificate. The name is unique, as two CAs may be trusted."""
+    return _openssl(
+        f"{_NEW_KEY} -days {CA_DAYS} -subj /CN=kvraft-{port}-ca-{secrets.token_hex(4)} "
+        "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign"
+    )
+
+
+def _issue(site: Site, port: str) -> None:
+    ca = site.read(f"{port}-ca")
+    names = ",".join(f"DNS:{name}" for name in (*site.host_names(), "localhost"))
+    usage = "serverAuth" if port == "client" else "serverAuth,clientAuth"
+    issued = _openssl(
+        f"{_NEW_KEY} -days {NODE_DAYS} -subj /CN=kvraft-{port} -CA ca -CAkey ca "
+        f"-addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage={usage} "
+        f"-addext subjectAltName={names},IP:127.0.0.1",
+        {"ca": ca["ca.pem"]},
+    )
+    (certificate,) = _certificates(issued)
+    if port == "client":
+        site.write("ca", {"ca.crt": ca["trusted.crt"]})
+    files = (ca["trusted.crt"], issued.replace(certificate, ""), certificate)
+    site.write(f"{port}-tls", dict(zip(TLS_FILES, files, strict=True)))
+
+
+def _presented(host: str, port: int) -> bytes | None:
+    """Return the certificate of a listener. Nothing is sent, so the listener is not verified."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    try:
+        with (
+            socket.create_connection((host, port), STATUS_S) as plain,
+            context.wrap_socket(plain) as connection,
+        ):
+            return connection.getpeercert(binary_form=True)
+    except OSError:
+        return None
+
+
+def _certificates(pem: str) -> list[str]:
+    found = re.findall(f"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", pem, re.DOTALL)
+    return [f"{each}\n" for each in found]
+
+
+def _public_keys(pem: str) -> set[str]:
+    return {_openssl("x509 -in crt -noout -pubkey", {"crt": each}) for each in _certificates(pem)}
+
+
+def _is_trusted(chain: str, trusted: str, options: str = "") -> bool:
+    """Return whether the first certificate of a chain leads to a trusted certificate."""
+    words = f"verify -partial_chain -trusted ca -untrusted crt {options} crt"
+    files = {"ca": trusted, "crt": "".join(_certificates(chain))}
+    return _run(words, files).returncode == 0
+
+
+def _openssl(words: str, files: Mapping[str, str] | None = None) -> str:
+    done = _run(words, files or {})
+    if done.returncode:
+        raise DeployError(f"openssl {words.split(maxsplit=1)[0]} failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def _run(words: str, files: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
+    """Run openssl in a private directory with these files, and without the system's settings."""
+    with TemporaryDirectory() as folder:
+        for name, text in files.items():
+            Path(folder, name).write_text(text)
+        return subprocess.run(  # noqa: S603 - the words are this module's own
+            ["openssl", *words.split()],  # noqa: S607
+            cwd=folder,
+            env={**os.environ, "OPENSSL_CONF": os.devnull},
+            capture_output=True,
+            text=True,
+            check=False,
+        )

@@ -1,0 +1,136 @@
+"""Bootstraps and closes a cluster once, and rotates the tokens that the setup has created.
+
+The secret `setup` lists what remains to be done, so an interrupted setup can be repeated, and a
+finished one does nothing. Its file `bootstrap` permits one bootstrap, and `restore` makes the
+chart's hook pause once for a backup. Its file `recovery` is the first node's recovery token, which
+becomes `retired` until that node has forgotten it.
+"""
+
+import os
+from pathlib import Path
+from typing import Final, Literal
+
+from kvraft.cli.deploy.site import STATUS_S, Site, wait
+from kvraft.cli.ui.exit_status import tell
+from kvraft.formats.tokens import new_token
+from kvraft_client import Client
+from kvraft_client.errors import InvalidRequest, Unauthenticated
+
+USERS: Final = {"admin": "kvraft-admin", "backup": "kvraft-backup"}
+"""The user whose token each secret holds."""
+ROLES: Final = {"admin": "admin", "backup": "kvraft-backup"}
+LABEL: Final = "kvraft-deploy"
+"""Marks the tokens that a rotation replaces."""
+
+
+def plan(site: Site, start: Literal["bootstrap", "restore"] | None = None) -> None:
+    """Record that the cluster needs an administrator if it is secure, and how a new one starts."""
+    steps: dict[str, str] = {start: "once"} if start else {}
+    if site.is_secure:
+        steps["recovery"] = site.read("setup").get("recovery") or new_token()
+    site.write("setup", steps)
+
+
+def finish(site: Site) -> None:
+    """Do what `plan` has recorded. Afterwards, no node accepts the recovery token."""
+    steps = dict(site.read("setup"))
+    token = steps.get("recovery")
+    if token:
+        _await_recovery_token(site, token, is_accepted=True)
+    if steps.pop("bootstrap", None):
+        wait(lambda: _bootstrap(site, token))
+        site.write("setup", steps)
+    if token:
+        wait(lambda: _create_users(site, token))
+        wait(lambda: _switch_on(site, token))
+        site.write("setup", steps := {"retired": token})
+        site.deliver()
+    if "retired" in steps:
+        _await_recovery_token(site, steps["retired"], is_accepted=False)
+        site.write("setup", {})
+        tell("access control is on, and the recovery token is no longer valid")
+
+
+def rotate_token(site: Site, name: str) -> None:
+    """Replace the token in the secret `name`, and revoke the tokens that it held before."""
+    with site.connect() as kv:
+        kept = _store_token(site, kv, name)
+    token, own_file = site.read(name)["token"], os.environ.get("KVRAFT_TOKEN_FILE")
+
+    def obstacle() -> str | None:
+        site.deliver()
+        is_stale = name == "admin" and own_file and Path(own_file).read_text() != token
+        return "this container has not received the new token yet" if is_stale else None
+
+    wait(obstacle)
+    with site.connect() as kv:
+        (user,) = (each for each in kv.access.users() if each.name == USERS[name])
+        for each in user.tokens:
+            if each.label == LABEL and each.id != kept:
+                kv.access.revoke_token(each.id)
+                tell(f"token {each.id} of {user.name} is revoked")
+
+
+def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
+    def obstacle() -> str | None:
+        with site.connect(site.endpoint(0), token) as kv:
+            (node,) = kv.status(timeout=STATUS_S)
+        if node.error is not None and not node.access_denied:
+            return f"{node.endpoint} does not respond: {node.error}"
+        if node.access_denied != is_accepted:
+            return None
+        site.reload_recovery_token()
+        return f"{node.endpoint} restarts {'with' if is_accepted else 'without'} a recovery token"
+
+    wait(obstacle)
+
+
+def _bootstrap(site: Site, token: str | None) -> str | None:
+    with site.connect(site.endpoint(0), token) as kv:
+        (node,) = kv.status(timeout=STATUS_S)
+        if node.cluster_id:
+            return None
+        try:
+            kv.begin_cluster()
+        except InvalidRequest as error:  # a member is absent, or has data
+            return str(error)
+    return "the cluster is being bootstrapped"
+
+
+def _create_users(site: Site, token: str) -> None:
+    with site.connect(site.endpoint(0), token) as kv:
+        kv.access.set_role(ROLES["backup"], ["backup"])
+        known = {user.name for user in kv.access.users()}
+        for name, user in USERS.items():
+            if user in known:
+                kv.access.update_user(user, enabled=True, add_roles=[ROLES[name]])
+            else:
+                kv.access.add_user(user, roles=[ROLES[name]])
+            if not _is_valid(site, name):
+                _store_token(site, kv, name)
+
+
+def _switch_on(site: Site, token: str) -> str | None:
+    with site.connect(site.endpoint(0), token) as kv:
+        if obstacles := kv.access.status().obstacles:
+            return obstacles[0]
+        kv.access.set_mode("on")
+    return None
+
+
+def _is_valid(site: Site, name: str) -> bool:
+    """Return whether the cluster accepts the token in the secret `name`."""
+    if not (token := site.read(name).get("token")):
+        return False
+    with site.connect(site.endpoint(0), token) as kv:
+        try:
+            return kv.access.whoami().user == USERS[name]
+        except Unauthenticated:
+            return False
+
+
+def _store_token(site: Site, kv: Client, name: str) -> int:
+    made = kv.access.create_token(USERS[name], label=LABEL)
+    site.write(name, {"token": made.secret})
+    tell(f"the secret {name} holds token {made.id} of {USERS[name]}")
+    return made.id

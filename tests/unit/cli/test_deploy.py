@@ -1,0 +1,242 @@
+"""The decisions of `kvraft-deploy` that need no cluster. `make containers` runs the rest."""
+
+import copy
+import io
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+import trustme
+import yaml
+
+from kvraft.cli.admin.voters import voter_problem
+from kvraft.cli.deploy import certificates
+from kvraft.cli.deploy.compose import Compose
+from kvraft.cli.deploy.kubernetes import Kubernetes
+from kvraft.cli.deploy.restore import stage
+from kvraft.cli.deploy.site import DeployError
+from kvraft.storage.directory import DataDirectory
+from kvraft.storage.disk import OsDisk
+from kvraft_client.errors import KvraftError
+from kvraft_client.values import NodeStatus, PeerStatus
+
+DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
+VALUES = yaml.safe_load((DEPLOY / "chart/values.yaml").read_text())
+*_, OPEN_SET = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+HOST = "kvraft-0.kvraft-peers.shop.svc"
+
+
+class MemoryApi:
+    """The objects of a namespace, by path. It supports only what the first hook may do."""
+
+    namespace = "shop"
+
+    def __init__(self):
+        self.objects, self.claims, self.service = {}, [], {}
+
+    def get(self, path):
+        return self.service if path == "services/kvraft" else self.objects.get(path, {})
+
+    def labelled(self, kind, _selector):
+        return {"persistentvolumeclaims": self.claims}[kind]
+
+    def request(self, method, path, body=None, tolerated=()):
+        if method == "DELETE":
+            return self.objects.pop(path, {})
+        if method == "POST":
+            path = f"{path}/{body['metadata']['name']}"
+        elif method == "PUT" and path not in self.objects:
+            assert 404 in tolerated
+            return {}
+        self.objects[path] = body
+        return body
+
+
+def hook(api, *, is_install, **values):
+    if not is_install:
+        api.service = {"kind": "Service"}
+    site = Kubernetes(api, VALUES | values)
+    site.before()
+    return site
+
+
+@pytest.fixture
+def installed():
+    """The namespace of a closed cluster that was set up and uninstalled."""
+    api = MemoryApi()
+    site = hook(api, is_install=True)
+    site.write("setup", {})
+    site.write("admin", {"token": "secret"})
+    api.claims.append({"metadata": {"name": "data-kvraft-0"}})
+    return api
+
+
+def test_a_new_installation_plans_one_bootstrap_and_has_a_ca_for_each_port():
+    site = hook(MemoryApi(), is_install=True)
+
+    assert site.read("setup").keys() == {"bootstrap", "recovery"}
+    certificates.check(site.read("client-tls"), site.read("peer-tls"), HOST)
+
+
+def test_an_installation_for_a_restore_plans_no_bootstrap():
+    site = hook(MemoryApi(), is_install=True, restore=True)
+
+    assert site.read("setup").keys() == {"restore", "recovery"}
+
+
+@pytest.mark.parametrize(
+    ("is_install", "has_claims"), [(True, True), (False, True), (False, False)]
+)
+def test_a_later_hook_changes_no_secret_and_plans_nothing(installed, is_install, has_claims):
+    installed.claims *= has_claims
+    before = copy.deepcopy(installed.objects)
+
+    hook(installed, is_install=is_install)
+
+    assert installed.objects == before
+
+
+def test_a_missing_token_is_recovered_without_a_bootstrap(installed):
+    del installed.objects["secrets/kvraft-admin"]
+
+    assert hook(installed, is_install=False).read("setup").keys() == {"recovery"}
+
+
+@pytest.mark.parametrize("values", [{"secure": False}, {"restore": True}])
+def test_the_claims_of_a_closed_cluster_are_neither_opened_nor_restored_over(installed, values):
+    with pytest.raises(DeployError, match="is refused"):
+        hook(installed, is_install=True, **values)
+
+
+def test_a_running_open_cluster_is_not_given_tls():
+    api = MemoryApi()
+    api.objects["statefulsets/kvraft"] = OPEN_SET
+
+    with pytest.raises(DeployError, match="cannot change while the cluster runs"):
+        hook(api, is_install=False)
+    assert [*api.objects] == ["statefulsets/kvraft"]
+
+
+def secret_of(ca, name="*.kvraft-peers.shop.svc", trusted=None):
+    issued = ca.issue_cert(name)
+    return {
+        "ca.crt": "".join(each.cert_pem.bytes().decode() for each in trusted or [ca]),
+        "tls.crt": "".join(each.bytes().decode() for each in issued.cert_chain_pems),
+        "tls.key": issued.private_key_pem.bytes().decode(),
+    }
+
+
+def test_certificates_that_would_let_a_client_act_as_a_node_are_refused():
+    ours, other = trustme.CA(), trustme.CA()
+    child = ours.create_child_ca()
+    certificates.check(secret_of(other), secret_of(ours), HOST)
+
+    for client, peer in (
+        (secret_of(ours), secret_of(ours)),
+        (secret_of(other), secret_of(ours, trusted=[ours, other])),
+        (secret_of(other, trusted=[other, ours]), secret_of(ours)),
+        (secret_of(child), secret_of(ours)),
+        (secret_of(child, trusted=[ours]), secret_of(ours.create_child_ca(), trusted=[ours])),
+    ):
+        with pytest.raises(DeployError, match="share a CA"):
+            certificates.check(client, peer, HOST)
+
+
+def test_unusable_secrets_are_refused_with_the_reason():
+    ca, peer = trustme.CA(), secret_of(trustme.CA())
+    authority = {"tls.crt": ca.cert_pem.bytes().decode()}
+
+    for reason, client in {
+        "must exist": {},
+        "the key of a CA": secret_of(ca) | authority,
+        "not signed by its ca.crt": secret_of(ca, trusted=[trustme.CA()]),
+        f"matches {HOST}": secret_of(ca, "kvraft"),
+    }.items():
+        with pytest.raises(DeployError, match=reason):
+            certificates.check(client, peer, HOST)
+
+
+class StoppedProject(Compose):
+    def running_hosts(self):
+        return ()
+
+
+def test_each_step_of_a_ca_rotation_trusts_the_certificates_of_the_one_before(tmp_path):
+    project = StoppedProject(tmp_path)
+    project.before()
+    first = before = project.read("client-tls")
+    with pytest.raises(DeployError, match="ca add"):
+        certificates.switch_ca(project)
+
+    for step in (certificates.add_ca, certificates.switch_ca, certificates.retire_ca):
+        for _ in range(2):  # a step can be repeated
+            step(project)
+            after = project.read("client-tls")
+            for trusting, presenting in ((before, after), (after, before)):
+                mixed = {**presenting, "ca.crt": trusting["ca.crt"]}
+                certificates.check(mixed, project.read("peer-tls"), "n1")
+            before = after
+        if step is certificates.add_ca:
+            with pytest.raises(DeployError, match="ca switch"):
+                certificates.retire_ca(project)
+
+    assert first["ca.crt"] not in after["ca.crt"] == project.read("ca")["ca.crt"]
+
+
+def test_a_later_start_of_a_project_plans_nothing(tmp_path):
+    project = StoppedProject(tmp_path)
+    project.before()
+    assert project.read("setup").keys() == {"bootstrap", "recovery"}
+    project.write("setup", {})
+    before = project.read("peer-tls")
+
+    project.before()
+
+    assert (project.read("setup"), project.read("peer-tls")) == ({}, before)
+
+
+@pytest.mark.parametrize(("cluster_id", "reason"), [(0, "nothing was restored: "), (7, "has data")])
+def test_no_damaged_backup_and_no_backup_for_a_node_with_data_is_kept(tmp_path, cluster_id, reason):
+    data = tmp_path / "data"
+    directory = DataDirectory.open(OsDisk(), str(data), "n1", rejoin=True, new_disk_id=1)
+    directory.save_identity(replace(directory.identity, cluster_id=cluster_id))
+    directory.close()
+    given = io.BytesIO(b"no backup")
+
+    with pytest.raises(DeployError, match=reason):
+        stage(given, data, tmp_path / "restore.kvraft")
+    assert not given.read()
+    assert [*tmp_path.iterdir()] == [data]
+
+
+def voter(name, peers="abc", **fields):
+    links = tuple(PeerStatus(each, each in peers, 0, 0) for each in "abc" if each != name)
+    usual = {"role": "follower", "cluster_id": 7, "quorum_reachable": True, "voters": (*"abc",)}
+    return NodeStatus(name, name=name, peers=links, **usual | fields)
+
+
+@pytest.mark.parametrize(
+    ("last", "problem"),
+    [
+        (voter("c"), None),
+        (NodeStatus("c", error="down"), "these voters do not respond, or have no data: c"),
+        (voter("c", cluster_id=0), "these voters do not respond, or have no data: c"),
+        (voter("c", role="rejoining"), "c is not part of a quorum"),
+        (voter("c", peers="a"), "c is not connected to b"),
+    ],
+)
+def test_a_node_may_stop_only_while_the_other_voters_are_whole(last, problem):
+    nodes = [voter("a"), voter("b"), last]
+
+    assert voter_problem(nodes, lambda _: nullcontext(Mock()), leaving="a") == problem
+    assert voter_problem(nodes, lambda _: nullcontext(Mock()), leaving="c") is None
+
+
+def test_a_voter_that_cannot_read_has_not_caught_up():
+    lagging = Mock(**{"limits.side_effect": KvraftError("late")})
+
+    problem = voter_problem([*map(voter, "abc")], lambda _: nullcontext(lagging))
+
+    assert problem.startswith("a has not caught up")
