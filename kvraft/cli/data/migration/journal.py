@@ -8,7 +8,7 @@ import json
 from bisect import bisect_right
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Connection, CopyFailed, Rejected
 from kvraft.cli.data.migration.reading import Entry, Source, paged, range_of
@@ -29,6 +29,19 @@ Run = tuple[int, int]
 """The first and the last of some consecutive revisions."""
 
 
+class Record(NamedTuple):
+    """The earlier runs with one prefix."""
+
+    source: int
+    """The source's revision in the last run."""
+    verified: int
+    runs: list[Run]
+
+    def has_written(self, entry: Entry) -> bool:
+        after = bisect_right(self.runs, entry.mod_revision, key=lambda run: run[0])
+        return after > 0 and entry.mod_revision <= self.runs[after - 1][1]
+
+
 class Journal:
     """The record of the copies from one source cluster. Each prefix has its own two keys."""
 
@@ -47,7 +60,8 @@ class Journal:
         self.other_accounts: list[Any] = []
         """The roles and users that were copied with other prefixes."""
         self._runs: list[Run] = []
-        self._other_runs: list[list[Run]] = []
+        self.records = [Record(0, 0, self._runs)]
+        """The record of this prefix, and then those of the other prefixes."""
         self._revision = 0
         """The revision of the journal's key, or 0."""
         try:
@@ -62,8 +76,13 @@ class Journal:
 
     def has_written(self, entry: Entry) -> bool:
         """Return whether a key of the target is as a run left it."""
-        revision = entry.mod_revision
-        return _has(self._runs, revision) or any(_has(it, revision) for it in self._other_runs)
+        return any(each.has_written(entry) for each in self.records)
+
+    def forget(self, record: Record) -> None:
+        """Treat the keys of a record as somebody else's."""
+        record.runs.clear()
+        if record.runs is self._runs:
+            self.verified = 0
 
     def write(self, request: kv_pb2.TxnRequest) -> bool:
         """Apply and record a transaction, unless its comparisons fail. Return False if they do.
@@ -115,7 +134,8 @@ class Journal:
             if (found[0].mod_revision if found else 0) == self._revision:
                 return False
             # An earlier attempt was applied, or the last transaction of a killed run came late.
-            self._revision, self._runs = 0, []
+            self._revision = 0
+            self._runs.clear()
             for each in found:
                 self._load(Entry(key, each.value, 0, each.create_revision, each.mod_revision))
 
@@ -147,10 +167,12 @@ class Journal:
         if source > self._source.revision:
             return  # the source was restored or created again, and has kept its cluster ID
         if is_own:
-            self.verified, self._runs = verified, runs
+            self.verified, self._runs[:] = verified, runs
+            self.records[0] = Record(source, verified, self._runs)
             self._add(entry.mod_revision)
         else:
-            self._other_runs.append([*runs, (entry.mod_revision, entry.mod_revision)])
+            runs.append((entry.mod_revision, entry.mod_revision))
+            self.records.append(Record(source, verified, runs))
 
     def _add(self, revision: int) -> None:
         follows = self._runs and self._runs[-1][1] == revision - 1
@@ -173,8 +195,3 @@ def _decoded_runs(numbers: list[int]) -> list[Run]:
         runs.append((last + gap, last + gap + length))
         last += gap + length
     return runs
-
-
-def _has(runs: list[Run], revision: int) -> bool:
-    after = bisect_right(runs, revision, key=lambda run: run[0])
-    return after > 0 and revision <= runs[after - 1][1]

@@ -9,6 +9,7 @@ from kvraft.cli.data.migration.comparison import Comparison
 from kvraft.cli.data.migration.connection import Connection, CopyFailed
 from kvraft.cli.data.migration.journal import Journal
 from kvraft.cli.data.migration.leases import LeaseKeeper
+from kvraft.cli.data.migration.lineage import forget_doubtful_records
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
 from kvraft.cli.data.migration.reading import Source, count_of
 from kvraft_client.errors import KvraftError
@@ -46,7 +47,9 @@ def begin(
         raise CopyFailed(
             f"{options.option} and --endpoints name the same cluster: {_direction(options)}"
         )
-    comparison = Comparison(keys, target, Journal(keys, target, metadata), choices)
+    journal = Journal(keys, target, metadata)
+    forget_doubtful_records(keys, target, journal)
+    comparison = Comparison(keys, target, journal, choices)
     if not choices.prefix:
         comparison.leases.add_all()
     return comparison

@@ -484,6 +484,32 @@ def test_another_etcd_does_not_replace_an_import(run, source, target, has_same_i
         assert (kvraft(*words).exit_code, target.values()) == (2, ABC)
 
 
+@pytest.mark.parametrize(("shared", "compacts"), [({}, False), ({}, True), ({b"a": b"1"}, False)])
+def test_a_younger_etcd_with_the_same_id_deletes_nothing(run, source, target, shared, compacts):
+    source.put(ABC)
+    run()
+    with running_store() as other:
+        other.node.machine.cluster_id = source.node.machine.cluster_id
+        other.put(shared | {b"%d" % number: b"" for number in range(4)})
+        for number in range(4):
+            other.delete(b"%d" % number)
+        other.put({b"z": b""})
+        if compacts:
+            other.compact()
+        words = ("import", "--endpoints", target.address, "--from-etcd", other.address, *PATIENT)
+
+        assert (kvraft(*words).exit_code, target.values()) == (2, ABC)
+
+
+def test_an_unchanged_key_identifies_a_compacted_etcd(run, source, target):
+    source.put(ABC)
+    run()
+    source.delete(b"a")
+    source.compact()
+
+    assert (run().exit_code, target.values()) == (0, source.values())
+
+
 def test_the_journal_tells_its_writes_from_those_between_them(run, source, target, monkeypatch):
     monkeypatch.setattr(copying, "OPERATIONS", 1)
     txn = Connection.txn

@@ -1,0 +1,60 @@
+"""Checks that the source is the store from which earlier runs have copied.
+
+The cluster ID does not prove that, because all etcds with the default settings share one ID.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from kvraft.cli.data.migration.connection import COMPACTED, Connection, Rejected, concurrently
+from kvraft.cli.data.migration.journal import JOURNALS, Journal, Record
+from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, range_of
+from kvraft.etcd import kv_pb2
+
+WITNESSES = 32
+"""The number of copies that are looked up in the source's history."""
+
+
+def forget_doubtful_records(source: Source, target: Connection, journal: Journal) -> None:
+    """Drop the records that may be another store's, so that changing their keys needs a flag."""
+    for record in journal.records:
+        if record.runs and not _is_of_source(record, source, target):
+            journal.forget(record)
+
+
+def _is_of_source(record: Record, source: Source, target: Connection) -> bool:
+    def copies() -> Iterator[Entry]:
+        entries = paged(target.range, range_of(source.prefix))
+        return (it for it in entries if record.has_written(it) and not it.key.startswith(JOURNALS))
+
+    witnesses = list(islice(copies(), WITNESSES))
+    found = _found_at(record.source, witnesses, source)
+    if not witnesses or (found and record.source == record.verified):
+        return all(found)
+    # An interrupted run leaves copies of several revisions, so one equal copy has to suffice.
+    if any(found) or (record.verified and any(_found_at(record.verified, witnesses, source))):
+        return True
+    return any(
+        _is_copy(copy, entry) and entry.mod_revision <= record.source
+        for _, entry, copy in paired(source.entries(), copies())
+        if entry is not None and copy is not None
+    )
+
+
+def _found_at(revision: int, copies: list[Entry], source: Source) -> list[bool]:
+    """Return whether the source had each copy at a revision, or nothing if that is compacted."""
+
+    def is_found(copy: Entry) -> bool:
+        request = kv_pb2.RangeRequest(key=copy.key, revision=revision)
+        return any(_is_copy(copy, each) for each in paged(source.connection.range, request))
+
+    try:
+        return concurrently(is_found, copies)
+    except Rejected as error:
+        if error.text != COMPACTED:
+            raise
+        return []
+
+
+def _is_copy(copy: Entry, original: Entry) -> bool:
+    return (copy.value, copy.lease) == (original.value, original.lease)
