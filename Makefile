@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow long quick frameworks interop compat containers versions lint platforms coverage chaos calls orders bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow long quick frameworks interop compat containers versions lint chart platforms coverage chaos calls orders bench simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore-glob "tests/frameworks/test_*" --ignore tests/interop --ignore tests/compat --ignore tests/containers
@@ -48,6 +48,9 @@ lint: ## run ruff, mypy and the import contracts
 	@$(BIN)/ruff format -q --check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+
+chart: ## lint the Helm chart, and compare deploy/kubernetes.yaml with it
+	@scripts/generate_manifest.sh --check
 
 platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev
