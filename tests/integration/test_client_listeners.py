@@ -110,12 +110,14 @@ def test_the_client_port_serves_http_with_the_same_routes_and_checks(site, schem
     client_port, http_port = (f"{scheme}://{at}" for at in (site.node.endpoint, site.http["n1"]))
     with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
         kv.put("a", "from gRPC")
-        for port in client_port, http_port:
-            assert curl(f"{port}/v1/kv/a", files=files) == "from gRPC 1.1 200"
+        version = "2" if files else "1.1"  # with TLS, the client port prefers HTTP/2
+        assert curl(f"{client_port}/v1/kv/a", "--http1.1", files=files) == "from gRPC 1.1 200"
+        for port, its_version in (client_port, version), (http_port, "1.1"):
+            assert curl(f"{port}/v1/kv/a", files=files) == f"from gRPC {its_version} 200"
             assert curl(f"{port}/v1/kv/a", "-H", "Host: evil.test", files=files).endswith(" 421")
         (large := site.folder / "large").write_text("x" * 900_000)
-        assert curl(f"{client_port}/v1/kv/b", "-T", large, files=files).endswith(" 1.1 201")
-        assert curl(f"{client_port}/v1/kv/b", files=files) == f"{large.read_text()} 1.1 200"
+        assert curl(f"{client_port}/v1/kv/b", "-T", large, files=files).endswith(f" {version} 201")
+        assert curl(f"{client_port}/v1/kv/b", files=files) == f"{large.read_text()} {version} 200"
 
 
 @needs_curl
