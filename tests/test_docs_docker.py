@@ -1,6 +1,7 @@
 """Checks of the manual's Docker commands that need no engine. `make containers` runs them."""
 
 import re
+import shlex
 import tomllib
 
 import docker_pages as shown
@@ -17,7 +18,7 @@ NODES = ("n1", "n2", "n3")
 COMMANDS = (
     shown.BUILD, shown.FIRST_START, shown.BACKUP, shown.RESTORE, shown.LOST_VOLUME, shown.UPGRADE,
     shown.WITH_TLS, shown.RENEW_CERTIFICATES, shown.QUICK_START, shown.ON_A_MACHINE, shown.TRIAL,
-    shown.WITH_PROXIES, shown.CHAOS_RUN,
+    shown.WITH_PROXIES, shown.CHAOS_RUN, shown.CLOSED_START, shown.ADD_APPLICATION,
 )  # fmt: skip
 
 
@@ -43,11 +44,11 @@ def test_the_server_accepts_the_settings_of_the_project(node):
 
 
 def test_the_commands_in_containers_exist():
-    found = re.findall(r"compose exec (?:-T )?\S+ kvraft ([^|>\n]+)", "\n".join(COMMANDS))
+    found = re.findall(r"compose exec (?:-T )?\S+ kvraft ([^|>&\n]+)", "\n".join(COMMANDS))
 
     assert found
     for line in found:
-        assert kvraft(*line.replace("$node", "n1").split(), "--help").exit_code == 0, line
+        assert kvraft(*shlex.split(line.replace("$node", "n1")), "--help").exit_code == 0, line
 
 
 def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():

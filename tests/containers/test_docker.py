@@ -208,6 +208,22 @@ def test_tls_is_enabled_and_renewed(shop, image):
     assert orders(shop) == ["orders/1", "orders/2"]
 
 
+def test_one_command_starts_a_closed_cluster(sandbox):
+    write_project(sandbox)
+    sandbox.write("compose.yaml", shown.CLOSED_PROJECT)
+    sandbox.type(shown.BUILD + shown.CLOSED_START)
+    sandbox.type(shown.ADD_APPLICATION)
+    sandbox.write("compose.override.yaml", shown.CLOSED_APPLICATION)
+    sandbox.type(shown.CLOSED_START)
+
+    stranger = "docker compose exec -T --env KVRAFT_TOKEN_FILE= admin kvraft --timeout 60"
+    for node in NODES:
+        read = f"{stranger} --endpoints {node}:4379 get orders/1 --serializable"
+        assert "UNAUTHENTICATED" in sandbox.run(read, check=False)
+    kvraft(sandbox, "put orders/1 paid", "admin")
+    wait_for_log(sandbox, "app", "seen orders/1")
+
+
 # -- docker-compose.yml, as README.md and docs/chaos.md use it
 
 

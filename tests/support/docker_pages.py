@@ -25,11 +25,11 @@ def inline(name):
 
 
 COMPOSE = "docs/compose.md"
-BUILD, FIRST_START, BACKUP, RESTORE, LOST_VOLUME, UPGRADE, OWNER, WITH_TLS = blocks(
-    page(COMPOSE), "sh"
-)
+*_OPEN, CLOSED_START, ADD_APPLICATION = blocks(page(COMPOSE), "sh")
+BUILD, FIRST_START, BACKUP, RESTORE, LOST_VOLUME, UPGRADE, OWNER, WITH_TLS = _OPEN
+CLOSED_PROJECT = page("deploy/compose/compose.yaml")
 RENEW_CERTIFICATES = inline(COMPOSE)
-PROJECT, FOR_RESTORE, FOR_TLS = blocks(page(COMPOSE), "yaml")
+PROJECT, FOR_RESTORE, FOR_TLS, CLOSED_APPLICATION = blocks(page(COMPOSE), "yaml")
 (APPLICATION,) = blocks(page(COMPOSE), "python")
 (APPLICATION_IMAGE,) = blocks(page(COMPOSE), "dockerfile")
 CERTIFICATES = only(blocks(page("docs/tls.md"), "sh"), "openssl req")
