@@ -165,8 +165,8 @@ def issue_certificates(folder: Path, *users: str, authority: trustme.CA | None =
     authority = authority or trustme.CA()
     authority.cert_pem.write_to_path(folder / "ca.pem")
     for name in ("server", *users):
-        hosts = ["127.0.0.1"] if name == "server" else []
-        issued = authority.issue_cert(*hosts, common_name=name)
+        host = "127.0.0.1" if name == "server" else f"{name}.test"  # etcd needs a name here
+        issued = authority.issue_cert(host, common_name=name)
         issued.cert_chain_pems[0].write_to_path(folder / f"{name}.pem")
         issued.private_key_pem.write_to_path(folder / f"{name}.key")
     return folder

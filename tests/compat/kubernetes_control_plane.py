@@ -60,11 +60,12 @@ class ControlPlane:
         )
         until(lambda: self.serves("/readyz"), LIMIT_S)
 
-    def start_controllers(self) -> None:
+    def start_controllers(self, *flags: str) -> None:
         self._start(
             "kube-controller-manager",
             *("--kubeconfig=kubeconfig", "--secure-port=0", "--kube-api-qps=100"),
             "--controllers=deployment,replicaset,serviceaccount,namespace",
+            *flags,
         )
 
     def stop(self, program: str) -> None:

@@ -53,6 +53,7 @@ class Operator:
             return (self.kvraft, self.etcd)[int(found[1])].endpoints[int(found[2]) - 1]
 
         setup = re.sub(r"10\.0\.(\d)\.(\d):\d+", address, blocks_of("Preparation")[0])
+        setup += f'kvraft() {{ command kvraft --timeout {LIMIT_S} "$@"; }}\n'
         path = os.pathsep.join([*map(str, self.path), os.environ["PATH"]])
         patience = {f"ETCDCTL_{each}_TIMEOUT": f"{LIMIT_S}s" for each in ("DIAL", "COMMAND")}
         started = time.monotonic()
@@ -157,7 +158,7 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
 
     with closing(ControlPlane(tools.kubernetes(), tmp_path, files)) as plane:
         plane.start_server(servers(operator.etcd))
-        plane.start_controllers()
+        plane.start_controllers("--leader-elect=false")  # a leader would exit during the outage
         create(range(OBJECTS))
         deploy("before")
         assert "ANYONE" not in operator.follow("The first copy")
