@@ -13,7 +13,7 @@ from kvraft.core.history import Cause, Event
 from kvraft.core.keys import Keys
 from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import PLACE_ENTRIES
-from kvraft.core.lock_manager import LockManager
+from kvraft.core.lock_queues import LockQueues
 from kvraft.core.results import (
     SKIPPED,
     Ending,
@@ -29,7 +29,7 @@ from kvraft.core.state import State
 class Lifetimes:
     __slots__ = ("_context", "_keys", "_leases", "_locks", "_requests")
 
-    def __init__(self, context: ApplyContext, state: State, keys: Keys, locks: LockManager) -> None:
+    def __init__(self, context: ApplyContext, state: State, keys: Keys, locks: LockQueues) -> None:
         self._context, self._keys, self._locks = context, keys, locks
         self._leases, self._requests = state.leases, state.lock_requests
 

@@ -14,7 +14,7 @@ revision, the time, the limits and the caller through an `ApplyContext`.
 | `Deduplication` | sessions, and the stored results of requests |
 | `Lessor` | the granting of leases, and their keys and owners |
 | `Keys` | keys, their history, invariants, guards and quotas |
-| `LockManager` | lock queues and fencing tokens |
+| `LockQueues` | lock queues and fencing tokens |
 | `Lifetimes` | the renewal, release, revocation and expiry of leases and lock requests |
 | `AccessControl` | users, roles, logins and the audit records |
 """
@@ -85,7 +85,7 @@ from kvraft.core.limits import (
     Amounts,
     ApplyLimits,
 )
-from kvraft.core.lock_manager import LockManager
+from kvraft.core.lock_queues import LockQueues
 from kvraft.core.locks import LockChange, LockRequest, blockers, describe_lock, list_locks
 from kvraft.core.quotas import LeaseQuota, Quota
 from kvraft.core.results import (
@@ -140,7 +140,7 @@ class StateMachine:
         context = ApplyContext(state.revision, state.cluster_time_ms, state.limits, state.version)
         self._context, self._lessor = context, Lessor(context, state)
         self._keys = Keys(context, state, self._lessor)
-        self._locks = LockManager(context, state, self._lessor)
+        self._locks = LockQueues(context, state, self._lessor)
         self._lifetimes = Lifetimes(context, state, self._keys, self._locks)
         self._control = AccessControl(context, state, self._keys)
         self._tables = state.tables()

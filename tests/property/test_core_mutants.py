@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 from core_campaign import SMALL_PIECES, Campaign
 
-from kvraft.core import conditions, lock_manager, locks, machine, writes
+from kvraft.core import conditions, lock_queues, locks, machine, writes
 from kvraft.core.commands import request_hash
 from kvraft.core.conditions import Operator
 from kvraft.core.deduplication import Deduplication
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History
-from kvraft.core.lock_manager import LockManager
+from kvraft.core.lock_queues import LockQueues
 from kvraft.core.locks import EndedLockRequests
 from kvraft.core.results import ReleaseResult, Unmet
 from kvraft.core.writes import Overlay, Plan
@@ -137,7 +137,7 @@ def actions_that_write_nothing_take_a_revision(patch):
 def readers_overtake_a_writer(patch):
     admits = locks.admits
     patch(
-        LockManager,
+        LockQueues,
         "_is_free",
         lambda self, record: all(
             lock is None or admits(lock, record, self._context.limits)
@@ -147,7 +147,7 @@ def readers_overtake_a_writer(patch):
 
 
 def grants_reach_what_is_about_to_end(patch):
-    settle = LockManager.settle
+    settle = LockQueues.settle
 
     def wrong(self):
         marked = self.ending_leases, self.ending_requests
@@ -155,7 +155,7 @@ def grants_reach_what_is_about_to_end(patch):
         settle(self)
         self.ending_leases, self.ending_requests = marked
 
-    patch(LockManager, "settle", wrong)
+    patch(LockQueues, "settle", wrong)
 
 
 def several_locks_are_granted_one_by_one(patch):
@@ -163,7 +163,7 @@ def several_locks_are_granted_one_by_one(patch):
         lock = places.locks[record.names[0]]
         return lock.queue[0] == place_id and locks.admits(lock, record, limits)
 
-    patch(lock_manager, "heads_all", wrong)
+    patch(lock_queues, "heads_all", wrong)
 
 
 def endings_are_forgotten_at_once(patch):
@@ -172,7 +172,7 @@ def endings_are_forgotten_at_once(patch):
 
 
 def a_late_cancel_leaves_no_trace(patch):
-    patch(LockManager, "release_absent", lambda *_: ReleaseResult(False))
+    patch(LockQueues, "release_absent", lambda *_: ReleaseResult(False))
 
 
 def stale_fences_are_ignored(patch):
@@ -201,7 +201,7 @@ def ranges_pass_guards(patch):
 
 
 def nobody_waits_for_itself(patch):
-    patch(lock_manager, "refuse_deadlock", lambda *_: None)
+    patch(lock_queues, "refuse_deadlock", lambda *_: None)
 
 
 def fences_are_no_part_of_the_request(patch):

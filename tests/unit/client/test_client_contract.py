@@ -68,6 +68,7 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Members",
         "AddMembers",
         "ReplaceMember",
+        "RaiseRevision",
         "ListInvariants",
         "ListGuards",
         "Contention",

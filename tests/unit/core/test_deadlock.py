@@ -7,7 +7,7 @@ import pytest
 from core_locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, free, standings, with_lease
 from core_states import apply, bootstrapped, encoding, loaded
 
-from kvraft.core import lock_manager, locks
+from kvraft.core import lock_queues, locks
 from kvraft.core.commands import Reason
 from kvraft.core.locks import LockRequests
 from kvraft.core.results import LockRequestState, Refused
@@ -194,7 +194,7 @@ def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps):
         return answer
 
     search = locks.search_deadlock
-    monkeypatch.setattr(lock_manager, "refuse_deadlock", both)
+    monkeypatch.setattr(lock_queues, "refuse_deadlock", both)
     random = Random(steps)
     for _ in range(40):
         machine = with_lease(bootstrapped(deadlock_steps=steps))

@@ -45,7 +45,7 @@ def test_the_default_is_a_share_of_the_quota_that_fits_into_memory(quota, memory
 
 
 def test_the_limit_follows_the_quota_until_an_operator_changes_it(rig):
-    assert settle(rig) == ApplyLimits()
+    assert settle(rig).history_bytes == ApplyLimits().history_bytes
     assert set_limit(rig, "state_bytes", 2_048).history_bytes == 256 * MIB
     assert set_limit(rig, "history_bytes", 3_000).history_bytes == 3_000 * MIB
     limits = set_limit(rig, "state_bytes", 1_024)

@@ -13,7 +13,7 @@ from kvraft.core.authorization import Authorizer
 from kvraft.core.commands import Request, Txn
 from kvraft.core.deduplication import Outcomes
 from kvraft.core.etcd_commands import EtcdPut, EtcdTxn
-from kvraft.core.lock_manager import LockManager
+from kvraft.core.lock_queues import LockQueues
 from kvraft.core.machine import StateMachine
 from kvraft.core.quotas import Quotas
 from kvraft.core.rights import Rights
@@ -153,8 +153,14 @@ def read_checked_against_older_rights() -> Patch:
 
     def checked_early(self: Gateway, context: Any, *given: Any) -> None:
         options, done, reads, need = given
-        is_allowed = not self.access_controller.would_refuse(context, need or context.need)
-        read(self, context, options, done, reads, (lambda *_: None) if is_allowed else need)
+        if self.access_controller.would_refuse(context, need or context.need):
+            read(self, context, *given)
+            return
+
+        def unchecked(get_state: Any) -> None:
+            done(lambda *_: get_state(lambda *_: None))
+
+        read(self, context, options, unchecked, reads, need)
 
     return replaced(Gateway, "read", checked_early)
 
@@ -204,15 +210,15 @@ def revocation_ends_all_streams() -> Patch:
 @mutant(LOCKS, "wrong-lock-changes")
 def revoked_holder_loses_its_lock_early() -> Patch:
     """Bug: a holder that may no longer confirm its grant loses the lock before its lease ends."""
-    return replaced(LockManager, "keep_unconfirmed", lambda _, overdue: overdue)
+    return replaced(LockQueues, "keep_unconfirmed", lambda _, overdue: overdue)
 
 
 @mutant(LOCKS, "wrong-lock-changes")
 def revoked_waiter_is_granted() -> Patch:
     """Bug: a waiter that has lost its right still gets the lock."""
-    is_revoked = LockManager._is_revoked  # noqa: SLF001 - the bug is injected here
+    is_revoked = LockQueues._is_revoked  # noqa: SLF001 - the bug is injected here
 
-    def of_holders(self: LockManager, request_id: int, record: Any) -> bool:
+    def of_holders(self: LockQueues, request_id: int, record: Any) -> bool:
         return bool(record.tokens) and is_revoked(self, request_id, record)
 
-    return replaced(LockManager, "_is_revoked", of_holders)
+    return replaced(LockQueues, "_is_revoked", of_holders)

@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 from hashlib import blake2b
 
-from kvraft.core import lock_manager, machine, writes
+from kvraft.core import lock_queues, machine, writes
 from kvraft.core.commands import Acquire, Fence, Txn
 from kvraft.core.frozen import FrozenState
 from kvraft.core.history import Cause
 from kvraft.core.lifetimes import Lifetimes
 from kvraft.core.limits import ApplyLimits
-from kvraft.core.lock_manager import LockManager
+from kvraft.core.lock_queues import LockQueues
 from kvraft.core.locks import EndedLockRequests, LockRequest, LockRequests, admits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, ReleaseResult, TxnResult
@@ -40,13 +40,13 @@ def token_counter_missing_from_snapshots() -> Patch:
 @mutant("every_grant_has_a_token_of_its_own", "one-token-twice")
 def token_is_the_revision() -> Patch:
     """Bug: all locks granted in one revision get the same fencing token."""
-    with_tokens = LockManager._with_tokens  # noqa: SLF001 - the bug is injected here
+    with_tokens = LockQueues._with_tokens  # noqa: SLF001 - the bug is injected here
 
-    def of_the_revision(self: LockManager, record: LockRequest) -> LockRequest:
+    def of_the_revision(self: LockQueues, record: LockRequest) -> LockRequest:
         token = self._context.revision + 1
         return with_tokens(self, record)._replace(tokens=(token,) * len(record.names))
 
-    return replaced(LockManager, "_with_tokens", of_the_revision)
+    return replaced(LockQueues, "_with_tokens", of_the_revision)
 
 
 @mutant("what_ends_in_an_entry_is_not_granted_to", "granted-to-the-ended")
@@ -64,46 +64,46 @@ def lock_granted_to_a_lease_that_ends() -> Patch:
 @mutant("an_expired_holder_makes_room_at_once", "not-handed-over")
 def expiry_without_hand_over() -> Patch:
     """Bug: when a lease expires, its locks are released but not granted to waiters."""
-    settle = LockManager.settle
+    settle = LockQueues.settle
 
-    def not_at_an_end(self: LockManager) -> None:
+    def not_at_an_end(self: LockQueues) -> None:
         if self.ending_leases:
             self.unsettled = set()
         settle(self)
 
-    return replaced(LockManager, "settle", not_at_an_end)
+    return replaced(LockQueues, "settle", not_at_an_end)
 
 
 @mutant("a_grant_that_nobody_confirms_is_taken_back", "kept")
 def unconfirmed_grant_kept() -> Patch:
     """Bug: a lock grant that the client never confirms is not withdrawn."""
-    with_tokens = LockManager._with_tokens  # noqa: SLF001 - the bug is injected here
+    with_tokens = LockQueues._with_tokens  # noqa: SLF001 - the bug is injected here
 
-    def for_good(self: LockManager, record: LockRequest) -> LockRequest:
+    def for_good(self: LockQueues, record: LockRequest) -> LockRequest:
         return with_tokens(self, record)._replace(attach_deadline_ms=None)
 
-    return replaced(LockManager, "_with_tokens", for_good)
+    return replaced(LockQueues, "_with_tokens", for_good)
 
 
 @mutant("a_wait_ends_in_time", "granted-too-late")
 def wait_without_end() -> Patch:
     """Bug: the timeout of a lock wait is not replicated, so the server never enforces it."""
-    wanted = LockManager._wanted  # noqa: SLF001 - the bug is injected here
+    wanted = LockQueues._wanted  # noqa: SLF001 - the bug is injected here
 
-    def for_ever(self: LockManager, command: Acquire) -> LockRequest:
+    def for_ever(self: LockQueues, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(wait_deadline_ms=None)
 
-    return replaced(LockManager, "_wanted", for_ever)
+    return replaced(LockQueues, "_wanted", for_ever)
 
 
 @mutant("a_cancel_that_overtakes_its_acquire_wins", "ghost")
 def cancel_of_the_unknown_forgotten() -> Patch:
     """Bug: a cancellation that arrives before its lock request is ignored."""
 
-    def nothing(_self: LockManager, _key: bytes) -> ReleaseResult:
+    def nothing(_self: LockQueues, _key: bytes) -> ReleaseResult:
         return ReleaseResult(False)
 
-    return replaced(LockManager, "release_absent", nothing)
+    return replaced(LockQueues, "release_absent", nothing)
 
 
 @mutant("a_late_copy_of_an_acquire_begins_nothing", "ghost")
@@ -122,11 +122,11 @@ def ended_place_forgotten_at_once() -> Patch:
 def reader_passes_a_waiting_writer() -> Patch:
     """Bug: a shared lock request can overtake a waiting exclusive request."""
 
-    def beside_the_holders(self: LockManager, record: LockRequest) -> bool:
+    def beside_the_holders(self: LockQueues, record: LockRequest) -> bool:
         locks = [self._requests.locks.get(name) for name in record.names]
         return all(lock is None or admits(lock, record, self._context.limits) for lock in locks)
 
-    return replaced(LockManager, "_is_free", beside_the_holders)
+    return replaced(LockQueues, "_is_free", beside_the_holders)
 
 
 @mutant("a_cycle_of_waits_is_refused", "both-wait")
@@ -136,18 +136,18 @@ def deadlock_not_detected() -> Patch:
     def never(_places: LockRequests, _record: LockRequest, _limits: ApplyLimits) -> Refused | None:
         return None
 
-    return replaced(lock_manager, "refuse_deadlock", never)
+    return replaced(lock_queues, "refuse_deadlock", never)
 
 
 @mutant("two_tasks_on_one_lease_are_two_owners", "false-deadlock")
 def owner_is_the_lease() -> Patch:
     """Bug: deadlock detection treats all tasks that share a lease as one lock owner."""
-    wanted = LockManager._wanted  # noqa: SLF001 - the bug is injected here
+    wanted = LockQueues._wanted  # noqa: SLF001 - the bug is injected here
 
-    def of_the_lease(self: LockManager, command: Acquire) -> LockRequest:
+    def of_the_lease(self: LockQueues, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(owner=str(command.lease_id).encode())
 
-    return replaced(LockManager, "_wanted", of_the_lease)
+    return replaced(LockQueues, "_wanted", of_the_lease)
 
 
 @mutant("a_state_hash_sees_who_holds", "blind")
@@ -174,7 +174,7 @@ def several_locks_granted_for_the_first() -> Patch:
         lock = places.locks[record.names[0]]
         return lock.queue[0] == place_id and admits(lock, record, limits)
 
-    return replaced(lock_manager, "heads_all", heads_the_first)
+    return replaced(lock_queues, "heads_all", heads_the_first)
 
 
 # -- Fencing tokens and guarded prefixes

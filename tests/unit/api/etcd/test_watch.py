@@ -213,8 +213,9 @@ async def test_a_watch_ends_alone_if_its_events_leave_the_history(etcd):
     machine.limits = replace(machine.limits, history_bytes=1_000)
     await stream.create(key=b"a", start_revision=1)
     await stream.create(key=b"b")
+    await put(etcd, b"a", value=bytes(2_000))
     await stream.settle()
-    revision = await put(etcd, b"a", value=bytes(2_000))
+    revision = await put(etcd, b"a")  # the history counts the value that an event replaces
     ended = await stream.read()
     assert (ended.watch_id, ended.canceled, ended.compact_revision) == (0, True, revision + 1)
     await stream.create(key=b"a", start_revision=revision)

@@ -1,3 +1,5 @@
+"""The gRPC servers behind which the handlers of kvraft's own API are tested."""
+
 import pytest
 
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer

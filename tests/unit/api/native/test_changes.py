@@ -55,6 +55,7 @@ async def test_every_change_is_returned_once_whatever_the_page_size(node, limit)
 
 async def test_a_call_searches_a_bounded_part_of_a_long_history(node, monkeypatch):
     monkeypatch.setattr(history_search, "SEARCHED_EVENTS", 50)
+    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 50)
     put_all(node, b"rare")
     for _ in range(12):  # several chunks, with revisions that span two of them
         put_all(node, *(b"noise/%d" % each for each in range(40)), value=b"x" * 5000)

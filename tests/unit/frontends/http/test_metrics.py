@@ -97,7 +97,7 @@ async def test_all_metrics_exist_from_the_start(http):
         name = f"{PREFIX}{metric.name}"
         kind = Kind.GAUGE if metric.kind is Kind.INFO else metric.kind
         assert kinds[name.removesuffix("_total")] == kind, name
-        if metric.kind is Kind.COUNTER:
+        if metric.kind is Kind.COUNTER and not metric.name.startswith("scheduler_"):  # runs scrapes
             values = {value for key, value in samples.items() if key[0] == metric.name}
             assert values == {SCRIPTED.get(metric.name, 0)}, name
     assert {key[1:] for key in samples if key[0] == "requests_total"} == {
@@ -204,8 +204,10 @@ def steps(http: HttpNode) -> int:
 
 
 async def test_a_larger_store_takes_no_longer(http):
+    for number in range(1_000):  # a scrape also runs one slice of the backlog's index
+        http.node.apply(Put(b"first/%d" % number, b""))
     few = steps(http)
-    for number in range(5_000):
+    for number in range(10_000):
         http.node.apply(Put(b"%d" % number, b""))
 
     assert few > 200

@@ -26,7 +26,7 @@ from kvraft.core.state import State
 from kvraft.core.validation import shown
 
 
-class LockManager:
+class LockQueues:
     __slots__ = (
         "_access",
         "_context",
