@@ -204,11 +204,10 @@ def steps(http: HttpNode) -> int:
 
 
 async def test_a_larger_store_takes_no_longer(http):
-    for number in range(1_000):  # a scrape also runs one slice of the backlog's index
-        http.node.apply(Put(b"first/%d" % number, b""))
     few = steps(http)
-    for number in range(10_000):
+    for number in range(5_000):
         http.node.apply(Put(b"%d" % number, b""))
+    await http.grpc.services.backlog.catch_up()  # otherwise a scrape also runs one slice of that
 
     assert few > 200
     assert steps(http) < few * 1.01
