@@ -78,9 +78,9 @@ class Contender:
 def contenders() -> list[Contender]:
     """Return the installed stores, starting with kvraft."""
     found = [Contender(OWN, _own_servers, partial(_own_client, OWN), EVERYTHING)]
-    if is_in_clone(LAST_RELEASE):  # this process cannot import the release's Python client
+    if is_in_clone(LAST_RELEASE):  # the release's servers, called through the present clients
         client = partial(_own_client, RELEASED)
-        found.append(Contender(RELEASED, _released_servers, client, GO - CLIENTV3))
+        found.append(Contender(RELEASED, _released_servers, client, GO - CLIENTV3 | {CAS}))
     if binary := etcd.find_etcd():
         found.append(_etcd(binary))
     if script := zookeeper.find_zookeeper():
