@@ -118,6 +118,8 @@ class Scheduler:
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
+        self._is_light_handler = False
+        """Whether the running code is a handler whose client and recent steps are light."""
         self._handlers_s = 0.0
         """Time for which handlers have run since the last `_iterate`."""
         self._is_scheduled = self._is_stopped = False
@@ -176,7 +178,13 @@ class Scheduler:
             await self.turn(priority)
 
     async def turn(self, priority: Priority) -> None:
-        """Wait for a slice in a later iteration. The slice ends when the task next waits."""
+        """Wait for a slice in a later iteration. The slice ends when the task next waits.
+
+        A light handler does not become HEAVY merely because others have used up the time.
+        """
+        is_brief = self._is_light_handler and self._clock() - self._since < HEAVY_STEP_S
+        if is_brief and priority is Priority.HEAVY:
+            priority = Priority.LIGHT
         own, woken = self._classes[priority], asyncio.Event()
         own.tasks[woken] = queued_at = self._clock()
         if own not in self._in_use:
@@ -201,17 +209,23 @@ class Scheduler:
 
     @coroutine
     def pace(
-        self, handler: Coroutine[Any, Any, T], is_over_share: Callable[[], bool] = bool
+        self,
+        handler: Coroutine[Any, Any, T],
+        is_over_share: Callable[[], bool] = bool,
+        *,
+        is_heavy: bool = False,
     ) -> Generator[Any, None, T]:
         """Await a client's handler, but resume it only when there is time, and give it a slice.
 
         One event can wake thousands of handlers: a read barrier, a write, or a disconnect. The
-        handler waits as a STRANGER while `is_over_share` returns True.
+        handler waits as a STRANGER while `is_over_share` returns True. Otherwise it waits as HEAVY
+        if it `is_heavy` because its client has many calls, or if its recent steps were long.
         """
         recent_s, awaits_turn = 0.0, False
         error: BaseException | None = None
         try:
             while True:
+                is_light = not is_heavy and recent_s < HEAVY_STEP_S
                 try:
                     if awaits_turn and error is None:
                         pass
@@ -220,12 +234,13 @@ class Scheduler:
                     elif self.has_time():
                         self._switch(self._light)
                     else:
-                        priority = Priority.LIGHT if recent_s < HEAVY_STEP_S else Priority.HEAVY
+                        priority = Priority.LIGHT if is_light else Priority.HEAVY
                         yield from self.turn(priority).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
                 began = self._clock() if awaits_turn else self._since
+                self._is_light_handler = is_light
                 try:
                     awaited = handler.send(None) if error is None else handler.throw(error)
                 except StopIteration as end:
@@ -233,6 +248,7 @@ class Scheduler:
                     return result
                 finally:
                     error, awaits_turn = None, self._running is None
+                    self._is_light_handler = False
                     self._switch(None)
                     self._handlers_s += self._since - began
                     # One cheap step does not make a heavy handler light.

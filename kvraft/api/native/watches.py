@@ -125,7 +125,9 @@ class WatchService:
         )
         try:
             while True:
-                message = await next_message(watcher, self._gateway.scheduler)
+                if watcher.is_behind:  # thousands of streams can open at once, each with a task
+                    await self._gateway.scheduler.turn(Priority.BULK)
+                message = watcher.take()
                 if message is not None:
                     await send(self._response(message, previous=spec.previous))
                 elif watcher.ended is not None:

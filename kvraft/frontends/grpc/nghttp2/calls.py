@@ -363,7 +363,8 @@ class _TaskCall(_Call):
             self._requests.clear()
 
     async def _run(self, request: Any) -> None:
-        method, stream, pace = self._method, self._stream, self._router.scheduler.pace
+        method, stream = self._method, self._stream
+        pace = partial(self._router.scheduler.pace, is_heavy=stream.is_one_of_many())
         try:
             context = self._context()
             stream.credential = context.credential

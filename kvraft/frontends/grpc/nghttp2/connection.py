@@ -37,7 +37,7 @@ connections, the messages of one event loop iteration share a write.
 """
 FAIR_SHARE_STREAMS: Final = 8
 """A connection with up to this many streams may use the calls that the node keeps in reserve, and
-its responses do not wait behind those of busier connections.
+its handlers and responses do not wait behind those of busier connections.
 """
 CLOSE_S: Final = 5e-5
 """Estimate of the time to stop a call of a closed connection, including the end of its task."""
@@ -341,10 +341,13 @@ class Connection(asyncio.BufferedProtocol):
         self._ready[stream] = None
         self.flush_soon()
 
+    def is_heavy(self) -> bool:
+        return len(self._streams) > FAIR_SHARE_STREAMS
+
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._flusher.flush_soon(self, is_heavy=len(self._streams) > FAIR_SHARE_STREAMS)
+            self._flusher.flush_soon(self, is_heavy=self.is_heavy())
 
     def send_promptly(self) -> None:
         if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:

@@ -82,6 +82,8 @@ class Link(Protocol):
     written: list["Stream"]
     """The streams that have queued data since the last write to the socket."""
 
+    def is_heavy(self) -> bool: ...
+
     def flush_soon(self) -> None: ...
 
     def send_promptly(self) -> None: ...
@@ -370,6 +372,10 @@ class Stream:
         else:
             self.end(self.call.eviction_status(self._link.budget.error))
 
+    def is_one_of_many(self) -> bool:
+        """Return whether the stream's connection has more than its fair share of streams."""
+        return self._link.is_heavy()
+
     def is_over_share(self) -> bool:
         """Return whether the caller is one of many strangers at its address."""
         return self.reservation is not None and self.reservation.is_over_share()
@@ -393,7 +399,7 @@ class Stream:
         if self._is_paused:
             self.resume()
         if self._partial is not None or self.retained:
-            self._partial, self.retained = None, 0
+            self._partial, self.retained, self.metadata = None, 0, ()
             self._record()
         if call is not None:
             call.close()
