@@ -9,12 +9,14 @@ from collections import Counter
 import pytest
 from core_campaign import PIECES, SMALL_PIECES, Campaign
 from core_pair import Pair
+from core_states import knowing
 from core_traffic import PASSED_MS, SMALL_LIMITS, Traffic
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from kvraft.core.commands import Reason
+from kvraft.core.commands import Reason, Upgrade
+from kvraft.core.versions import NEWEST_VERSION
 
 
 class Machine(RuleBasedStateMachine):
@@ -75,6 +77,10 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     answers = Counter()
     for seed in range(20):
         answers += Campaign(seed).run(1_500)
+    for seed in range(20, 23):  # few of the other runs reach the newest cluster version
+        campaign = Campaign(seed)
+        campaign.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
+        answers += campaign.run(1_500)
     assert answers.total() >= 30_000
     assert answers.keys() & set(Reason) == {
         Reason.ABANDONED,

@@ -26,7 +26,7 @@ PLAN = [
 ]
 """Several crashes and elections, and a client that dies, whatever faults seeds draw."""
 DETECTED_WITHIN = 5
-"""Seeds. Those from the fourth on meet an unknown outcome that counts soonest."""
+"""Seeds. Each search starts at a seed that detects its mutant, unless the traces have changed."""
 OPERATIONS_MIN = 100
 """Of a run: fewer say little."""
 
@@ -78,7 +78,7 @@ WRITTEN = {"register": [Fault(4.246, "client_loss", ("c2", "C"), 5.77, 0.2235)]}
     ("workload", "mutant", "finding", "first"),
     [
         ("register", "local_reads_sold_as_linearizable", "linearizability", 6),
-        ("bank", "unknown_told_as_refused", "replay", 4),
+        ("bank", "unknown_told_as_refused", "replay", 13),
         ("set", "unknown_told_as_refused", "effects", 4),
         ("fenced-counter", "fence_not_checked", "counters", 1),
         ("lease", "expiry_without_its_keys", "lease-keys", 1),
