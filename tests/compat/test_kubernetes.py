@@ -21,9 +21,11 @@ DEPLOYMENTS = "/apis/apps/v1/namespaces/shop/deployments"
 ORDERS = "/apis/shop.test/v1/namespaces/shop/orders"
 REPLICAS = 100
 STORE_FAILURE = re.compile(
-    r".*(?:compact failed|PrevKv=nil|etcdserver: (?:permission denied|user name is empty)"
+    r".*(?:compact failed(?!: rpc error: code = Unavailable)|PrevKv=nil"
+    r"|etcdserver: (?:permission denied|user name is empty)"
     r"|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
 )
+"""A compaction that is in flight on a killed node fails with Unavailable, as it does on etcd."""
 
 
 def item(name, **fields):

@@ -7,7 +7,7 @@ A longer one: `python -m core_campaign` (see there).
 from collections import Counter
 
 import pytest
-from core_campaign import PIECES, SMALL_PIECES, Campaign
+from core_campaign import PIECES, SMALL_PIECES, Campaign, name_of
 from core_pair import Pair
 from core_states import knowing
 from core_traffic import PASSED_MS, SMALL_LIMITS, Traffic
@@ -15,7 +15,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from kvraft.core.commands import Reason, Upgrade
+from kvraft.core.commands import RaiseRevision, Reason, Upgrade
 from kvraft.core.versions import NEWEST_VERSION
 
 
@@ -77,10 +77,12 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     answers = Counter()
     for seed in range(20):
         answers += Campaign(seed).run(1_500)
-    for seed in range(20, 23):  # few of the other runs reach the newest cluster version
-        campaign = Campaign(seed)
-        campaign.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
-        answers += campaign.run(1_500)
+    newest = Campaign(20)  # few of the other runs reach the newest cluster version
+    newest.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
+    for _ in range(20):
+        newest.run(20)
+        raised = newest.pair.apply([RaiseRevision(newest.pair.model.revision + 7)])
+        answers.update(map(name_of, raised))
     assert answers.total() >= 30_000
     assert answers.keys() & set(Reason) == {
         Reason.ABANDONED,
