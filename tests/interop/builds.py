@@ -51,7 +51,10 @@ def _python(folder: Path, *, oldest: bool) -> list[str | Path]:
     wanted = allowed.replace(">=", "==") if oldest else allowed
     _run(folder, sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", wanted)
     shutil.copy(HERE / "python/main.py", folder)
-    return [sys.executable, "-S", folder / "main.py"]  # -S hides the grpcio of this environment
+    # An idle channel reads its socket only at this interval. With the default of 5 s, a busy
+    # machine can delay the answer to the node's ping until the node closes the connection.
+    polling = "GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS=200"
+    return ["env", polling, sys.executable, "-S", folder / "main.py"]  # -S hides our own grpcio
 
 
 def _node(folder: Path) -> list[str | Path]:

@@ -127,18 +127,20 @@ def test_the_largest_value_travels_in_both_directions(call, key):
     cancel(watch)
 
 
-@pytest.mark.parametrize(
-    ("size", "gzip", "code", "word"),
-    [
-        (LIMITS.message_bytes, False, StatusCode.RESOURCE_EXHAUSTED, str(LIMITS.message_bytes)),
-        (10_000, True, StatusCode.UNIMPLEMENTED, "compress"),
-    ],
-    ids=["oversized", "compressed"],
-)
-def test_a_refused_message_ends_only_its_own_call(call, key, size, gzip, code, word):
+def test_a_compressed_request_is_served_by_the_default_server(route, call, key):
+    put = call(PUT, PutRequest(key=key, value=bytes(10_000)), gzip=True)
+
+    if "grpcio" in route[1]:
+        assert put.status().code is StatusCode.UNIMPLEMENTED
+    else:
+        assert put.result().entry.value == bytes(10_000)
+
+
+def test_a_refused_message_ends_only_its_own_call(call, key):
     watch = open_watch(call, WatchRequest(key=key))
-    status = call(PUT, PutRequest(key=key, value=bytes(size)), gzip=gzip).status()
-    assert (status.code, word in status.text.lower()) == (code, True), status
+    status = call(PUT, PutRequest(key=key, value=bytes(LIMITS.message_bytes))).status()
+    assert status.code is StatusCode.RESOURCE_EXHAUSTED, status
+    assert str(LIMITS.message_bytes) in status.text
 
     call(PUT, PutRequest(key=key, value=b"next")).result()
     assert next_value(watch) == b"next"
@@ -161,7 +163,8 @@ def test_a_watch_delivers_events_until_it_is_cancelled(call, key):
 @pytest.mark.parametrize("configuration", NODES)
 def test_the_node_frees_cancelled_watches(configuration, node_of, callers, key):
     node = node_of(configuration)
-    watches = [open_watch(call, WatchRequest(key=key), timeout_s=600) for call in callers]
+    request = WatchRequest(key=key, progress_ms=LIMITS.watch_progress_max_ms)
+    watches = [open_watch(call, request, timeout_s=600) for call in callers]
     until(lambda: node.metric("watches") == len(watches))
 
     for watch in watches:
