@@ -4,8 +4,9 @@ Each event loop iteration has one time budget, and each priority class has a sha
 runs first and has no limit. The other classes follow in their order, each until its share is used
 up, so no class starves. A class that overruns its share repays the excess in later iterations.
 
-Within a class, steps run in their order of arrival, and so do tasks. A caller's requests stay in
-order because its connection or stream has only one step or task waiting at a time.
+Within a class, steps run in their order of arrival, and so do the tasks of one connection. The
+tasks of different connections alternate. A caller's requests stay in order because its connection
+or stream has only one step or task waiting at a time.
 
 The scheduler does no I/O, and its clock and event loop are injected.
 """
@@ -14,7 +15,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Generator
 from enum import IntEnum
-from itertools import filterfalse, islice
+from itertools import chain, filterfalse, islice
 from math import inf
 from types import coroutine
 from typing import Any, Final, NamedTuple, TypeVar
@@ -64,6 +65,10 @@ wait for it in each of the roughly ten iterations that the write needs.
 """
 HEAVY_STEP_S: Final = 0.002
 """A handler counts as heavy after it has run for this long without waiting."""
+LONGEST_STEP_S: Final = 0.006
+"""A longer step counts as this long. Its handler may only have been interrupted by a garbage
+collection or by another process, and is light again after four cheap steps.
+"""
 FEW_TASKS: Final = 8
 """Number of tasks that an iteration wakes in a class, in addition to twice as many as found time
 in the last iteration. Strangers get no more than this, because their steps cause work afterwards.
@@ -79,13 +84,33 @@ class ClassUsage(NamedTuple):
     waits: int
 
 
+class Origin(NamedTuple):
+    """The client for which a handler runs."""
+
+    connection: str = ""
+    """The client's address. Handlers without an address share one place in the rotation."""
+    is_heavy: bool = False
+    """Whether the connection has many calls."""
+    is_over_share: Callable[[], bool] = bool
+    """Returns whether the client is one of many strangers at its address."""
+
+
+UNKNOWN_ORIGIN: Final = Origin()
+
+
+def _class_of(origin: Origin, recent_s: float) -> Priority:
+    return Priority.HEAVY if origin.is_heavy or recent_s >= HEAVY_STEP_S else Priority.LIGHT
+
+
 class _Class:
-    """The waiting work of one priority class, with the times at which it began to wait."""
+    """The waiting work of one priority class."""
 
     def __init__(self, share_s: float) -> None:
         self.share_s = self.left_s = share_s
         self.steps: deque[tuple[Step, float]] = deque()
-        self.tasks: OrderedDict[asyncio.Event, float] = OrderedDict()
+        """The waiting steps, with the times at which they were queued."""
+        self.tasks: OrderedDict[str, OrderedDict[asyncio.Event, None]] = OrderedDict()
+        """The waiting tasks by connection, beginning with the connection whose turn is next."""
         self.resumed = 0
         """Number of tasks that have found time since tasks were last woken."""
         self.is_for_tasks = False
@@ -118,8 +143,10 @@ class Scheduler:
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
-        self._is_light_handler = False
-        """Whether the running code is a handler whose client and recent steps are light."""
+        self.origin = UNKNOWN_ORIGIN
+        """The origin of the running handler."""
+        self._recent_s = inf
+        """The length of the running handler's recent steps."""
         self._handlers_s = 0.0
         """Time for which handlers have run since the last `_iterate`."""
         self._is_scheduled = self._is_stopped = False
@@ -172,21 +199,24 @@ class Scheduler:
 
     # -- Coroutines
 
-    async def pause(self, priority: Priority) -> None:
+    async def pause(self, priority: Priority | None = None) -> None:
         """Wait for a `turn` if the running task has used up its slice."""
         if self.should_yield():
             await self.turn(priority)
 
-    async def turn(self, priority: Priority) -> None:
+    async def turn(self, priority: Priority | None = None) -> None:
         """Wait for a slice in a later iteration. The slice ends when the task next waits.
 
-        A light handler does not become HEAVY merely because others have used up the time.
+        Without a `priority`, a handler waits as LIGHT or HEAVY, as it does in `pace`.
         """
-        is_brief = self._is_light_handler and self._clock() - self._since < HEAVY_STEP_S
-        if is_brief and priority is Priority.HEAVY:
-            priority = Priority.LIGHT
-        own, woken = self._classes[priority], asyncio.Event()
-        own.tasks[woken] = queued_at = self._clock()
+        if priority is None:
+            priority = _class_of(self.origin, max(self._recent_s, self._clock() - self._since))
+        await self._wait(priority, self.origin.connection)
+
+    async def _wait(self, priority: Priority, connection: str) -> None:
+        own, woken, queued_at = self._classes[priority], asyncio.Event(), self._clock()
+        queue = own.tasks.setdefault(connection, OrderedDict())
+        queue[woken] = None
         if own not in self._in_use:
             self._use(own)
         if not self._is_scheduled:
@@ -200,8 +230,11 @@ class Scheduler:
                 woken.clear()
                 await woken.wait()
                 self._switch(None)
+            own.tasks.move_to_end(connection)
         finally:
-            del own.tasks[woken]
+            del queue[woken]
+            if not queue:
+                del own.tasks[connection]
         self._running = own
         own.resumed += 1
         own.waits += 1
@@ -209,38 +242,35 @@ class Scheduler:
 
     @coroutine
     def pace(
-        self,
-        handler: Coroutine[Any, Any, T],
-        is_over_share: Callable[[], bool] = bool,
-        *,
-        is_heavy: bool = False,
+        self, handler: Coroutine[Any, Any, T], origin: Origin = UNKNOWN_ORIGIN
     ) -> Generator[Any, None, T]:
         """Await a client's handler, but resume it only when there is time, and give it a slice.
 
         One event can wake thousands of handlers: a read barrier, a write, or a disconnect. The
-        handler waits as a STRANGER while `is_over_share` returns True. Otherwise it waits as HEAVY
-        if it `is_heavy` because its client has many calls, or if its recent steps were long.
+        handler waits as a STRANGER while its origin is over its share. Otherwise it waits as HEAVY
+        if its origin is heavy or if its recent steps were long, and else as LIGHT. A cancelled
+        handler is LIGHT too, because no budget counts the memory that it holds until it ends.
         """
+        connection, _, is_over_share = origin
         recent_s, awaits_turn = 0.0, False
         error: BaseException | None = None
         try:
             while True:
-                is_light = not is_heavy and recent_s < HEAVY_STEP_S
                 try:
                     if awaits_turn and error is None:
                         pass
                     elif is_over_share():
-                        yield from self.turn(Priority.STRANGER).__await__()
+                        yield from self._wait(Priority.STRANGER, connection).__await__()
                     elif self.has_time():
                         self._switch(self._light)
                     else:
-                        priority = Priority.LIGHT if is_light else Priority.HEAVY
-                        yield from self.turn(priority).__await__()
+                        priority = Priority.LIGHT if error else _class_of(origin, recent_s)
+                        yield from self._wait(priority, connection).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
                 began = self._clock() if awaits_turn else self._since
-                self._is_light_handler = is_light
+                self.origin, self._recent_s = origin, recent_s
                 try:
                     awaited = handler.send(None) if error is None else handler.throw(error)
                 except StopIteration as end:
@@ -248,11 +278,11 @@ class Scheduler:
                     return result
                 finally:
                     error, awaits_turn = None, self._running is None
-                    self._is_light_handler = False
+                    self.origin, self._recent_s = UNKNOWN_ORIGIN, inf
                     self._switch(None)
-                    self._handlers_s += self._since - began
+                    self._handlers_s += (took_s := self._since - began)
                     # One cheap step does not make a heavy handler light.
-                    recent_s = max(self._since - began, recent_s * 3 / 4)
+                    recent_s = max(min(took_s, LONGEST_STEP_S), recent_s * 3 / 4)
                 try:
                     yield awaited
                 except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - passed on
@@ -351,8 +381,10 @@ class Scheduler:
     def _wake_tasks(self, own: _Class) -> None:
         count = FEW_TASKS if own is self._strangers else FEW_TASKS + 2 * own.resumed
         own.resumed = 0
+        each = count // len(own.tasks) + 1
         # A cancelled handler keeps its place until `pace` resumes it, maybe from a later place.
-        for woken in islice(filterfalse(asyncio.Event.is_set, own.tasks), count):
+        asleep = (islice(filterfalse(asyncio.Event.is_set, it), each) for it in own.tasks.values())
+        for woken in islice(chain.from_iterable(asleep), count):
             woken.set()
 
 

@@ -36,9 +36,6 @@ GOES_ON = "KVRAFT_GOES_ON"
 """A node sets this environment variable when it restarts itself, to skip a second --restore."""
 SETTLED_S = 60.0
 """Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
-FREEZE_GROWTH = 1.25
-FREEZE_KEYS = 10_000
-"""`gc.freeze` is repeated once the store has 25 % more keys, plus this many, than last time."""
 
 
 def start_again(*, has_data: bool) -> NoReturn:
@@ -93,7 +90,6 @@ class Driver:
         self._awake = False
         self._stopped = False
         self._frozen: StateMachine | None = None
-        self._frozen_keys = 0
         self._load = LoopLoad()
         self._snapshot_index = self._snapshot_at = 0
         self._disk, self._writer, self._transport = disk, writer, transport
@@ -205,13 +201,10 @@ class Driver:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
     def _freeze_state(self) -> None:
-        """Call `gc.freeze`, so that full garbage collections skip the stored keys and values.
+        """Let collections skip a new state machine, which need not have made the heap grow.
 
-        With 1,000,000 keys, this cut a collection from 33 ms to 6 ms. The call is repeated only
-        when the store has grown, because reference cycles among frozen objects are never freed.
+        With 1,000,000 keys, this cut a collection from 33 ms to 6 ms.
         """
-        machine = self.replica.machine
-        grown = machine.key_count > self._frozen_keys * FREEZE_GROWTH + FREEZE_KEYS
-        if machine is not self._frozen or grown:
-            self._frozen, self._frozen_keys = machine, machine.key_count
+        if (machine := self.replica.machine) is not self._frozen:
+            self._frozen = machine
             gc.freeze()

@@ -51,6 +51,7 @@ from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
+from kvraft.node.garbage import limit_pauses
 from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.node.plain_passwords import PlainPasswords
@@ -95,10 +96,6 @@ OPEN_FILES = 1 << 16
 OWN_FILES = 128
 """Number of file descriptors reserved for the node's own use. Half are for incoming peer
 handshakes, and half for the Raft log, snapshots, peer connections and gRPC.
-"""
-GC_THRESHOLD = 2_000
-"""Number of new objects that starts a garbage collection, as in Python 3.13. With the older default
-of 700, a few dozen calls in flight start a collection, which finds no garbage.
 """
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
@@ -646,7 +643,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
         format=f"%(asctime)s {name} %(levelname)s %(message)s",
     )
     allow_open_files()
-    gc.set_threshold(GC_THRESHOLD)
+    limit_pauses()
     return_what_is_free()
     # If the node has restarted itself, the backup is already restored, so ignore --restore.
     if os.environ.pop(GOES_ON, None):

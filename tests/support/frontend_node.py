@@ -13,6 +13,7 @@ from scripted_node import ScriptedNode
 from steady_loop import steady
 
 from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.core.commands import Put
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -51,7 +52,7 @@ class FrontendNode(logging.Handler):
         self.node = ScriptedNode()
         self.node.scheduler = loop_scheduler(budget_s=budget_s)
         self.node.form()
-        self.services = Services(self.node, limits=limits)
+        self.services = Services(self.node, limits=limits, etcd=EtcdServices)
         self.budget = self.services.buffers
         certificates, self._context = tls or (None, None)
         self.http = HttpServer(self.services, ())

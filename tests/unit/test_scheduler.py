@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from scheduling import ManualLoop, loop_scheduler
 
-from kvraft.scheduler import BUDGET_S, FEW_TASKS, SHARES, Job, Priority
+from kvraft.scheduler import BUDGET_S, FEW_TASKS, SHARES, UNKNOWN_ORIGIN, Job, Origin, Priority
 
 MS = 0.001
 LIMITED = [each for each in Priority if each is not Priority.CONSENSUS]
@@ -182,8 +182,8 @@ class Tasks:
             self.work(seconds, name)
             await asyncio.sleep(0)
 
-    async def paced(self, *args: object, is_over_share: bool = False) -> None:
-        await self.scheduler.pace(self.handler(*args), lambda: is_over_share)
+    async def paced(self, *args: object, origin: Origin = UNKNOWN_ORIGIN) -> None:
+        await self.scheduler.pace(self.handler(*args), origin)
 
 
 @pytest.mark.parametrize("is_paced", [False, True])
@@ -252,10 +252,70 @@ async def test_a_light_handler_does_not_wait_behind_heavy_ones() -> None:
 
 
 @pytest.mark.asyncio
+async def test_a_handler_that_was_interrupted_does_not_wait_for_all_handlers_of_a_flood() -> None:
+    """A garbage collection or another process can make one step of any handler long."""
+    tasks, flood = Tasks(), Origin("flood", is_heavy=True)
+    heavy = [asyncio.create_task(tasks.paced(MS, "flood", 3, origin=flood)) for _ in range(2000)]
+
+    async def interrupted() -> float:
+        tasks.work(300 * MS)
+        before = tasks.now
+        for _ in range(20):
+            await tasks.scheduler.turn()
+        return tasks.now - before
+
+    await asyncio.sleep(0)
+    waited_s = await tasks.scheduler.pace(interrupted(), Origin("ordinary"))
+
+    assert waited_s <= 25 * BUDGET_S
+    assert tasks.scheduler.usage()[Priority.LIGHT].waits >= 15, "the handler is light again"
+    await asyncio.gather(*heavy)
+
+
+@pytest.mark.asyncio
+async def test_the_tasks_of_connections_alternate_and_each_connection_keeps_its_order() -> None:
+    tasks = Tasks()
+
+    async def read(connection: str, number: int) -> None:
+        await tasks.scheduler.turn(Priority.BULK)
+        tasks.work(MS, (connection, number))
+
+    async def serve(connection: str, number: int) -> None:
+        await tasks.scheduler.pace(read(connection, number), Origin(connection))
+
+    await asyncio.gather(*(serve(each, number) for each in "abc" for number in range(100)))
+
+    assert {connection for connection, _ in tasks.order[:10]} == set("abc")
+    for each in "abc":
+        assert [number for it, number in tasks.order if it == each] == list(range(100))
+
+
+@pytest.mark.parametrize(
+    ("is_heavy", "step_s", "priority"),
+    [(False, MS, Priority.LIGHT), (False, 3 * MS, Priority.HEAVY), (True, MS, Priority.HEAVY)],
+)
+@pytest.mark.asyncio
+async def test_a_turn_without_a_priority_has_the_class_of_its_handler(
+    is_heavy: bool, step_s: float, priority: Priority
+) -> None:
+    tasks = Tasks()
+
+    async def handler() -> None:
+        tasks.work(step_s)
+        await tasks.scheduler.turn()
+
+    await tasks.scheduler.pace(handler(), Origin(is_heavy=is_heavy))
+
+    assert [each for each, usage in tasks.scheduler.usage().items() if usage.waits] == [priority]
+
+
+@pytest.mark.asyncio
 async def test_strangers_get_few_steps_however_cheap_they_are() -> None:
     tasks = Tasks()
 
-    await asyncio.gather(*(tasks.paced(1e-6, is_over_share=True) for _ in range(200)))
+    stranger = Origin(is_over_share=lambda: True)
+
+    await asyncio.gather(*(tasks.paced(1e-6, origin=stranger) for _ in range(200)))
 
     assert max(tasks.spent.values()) == pytest.approx(FEW_TASKS * 1e-6)
 

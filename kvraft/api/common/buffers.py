@@ -105,18 +105,20 @@ class BufferBudget:
 class Unanswered:
     """Charges a stream's unanswered requests to the budget while its client is not reading."""
 
-    def __init__(
-        self, budget: BufferBudget, send: Callable[[Any], Awaitable[None]], size: Callable[[], int]
-    ) -> None:
-        """`size` returns the memory that the stream's unanswered requests occupy."""
-        self._budget, self._send, self._size = budget, send, size
+    def __init__(self, budget: BufferBudget, send: Callable[[Any], Awaitable[None]]) -> None:
+        self._budget, self._send = budget, send
+        self._size: Callable[[], int] = int
         self._writer: asyncio.Task[Any] | None = None
         self._is_evicted = False
 
-    async def send(self, response: object) -> None:
-        """Send a response. Raises CallError if the stream is evicted while it waits."""
+    async def send(self, response: object, size: Callable[[], int]) -> None:
+        """Send a response. Raises CallError if the stream is evicted while it waits.
+
+        `size` returns the memory that the stream's unanswered requests occupy.
+        """
         self._writer = writer = asyncio.current_task()
-        self._budget.record(self, self._size())
+        self._size = size
+        self._budget.record(self, size())
         try:
             await self._send(response)
             if self._is_evicted and writer is not None and writer.cancelling():
@@ -126,7 +128,7 @@ class Unanswered:
                 raise
             raise self._budget.error(Outcome.UNKNOWN) from None
         finally:
-            self._writer = None
+            self._writer, self._size = None, int  # `size` would form a cycle with the stream
             self._budget.record(self, 0)
 
     def update(self) -> None:

@@ -14,8 +14,8 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.etcd.errors import STOPPED, translate
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
+from kvraft.api.etcd.watch_events import next_message
 from kvraft.api.execution.calls import Calls
-from kvraft.api.native.watches import next_message
 from kvraft.core.commands import Reason
 from kvraft.core.keyspace import prefix_end
 from kvraft.etcd import lease_pb2

@@ -10,7 +10,8 @@ from kvraft.api.etcd.ranges import add_rows
 from kvraft.core.etcd_commands import bounds
 from kvraft.core.keyspace import Record, prefix_end
 from kvraft.etcd import mvcc_pb2, watch_pb2
-from kvraft.replica.watches import Change, Kind, WatchSpec
+from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
+from kvraft.scheduler import Priority, Scheduler
 
 _FIRST_ENCODING: Final = 2
 """Index of the first of etcd's two entries in `Change.encoded`."""
@@ -83,3 +84,10 @@ def encoded(change: Change, *, previous: bool) -> bytes:
 
 def fill_key_value(into: mvcc_pb2.KeyValue, key: bytes, record: Record) -> None:
     add_rows(lambda: into, ((key, record),))
+
+
+async def next_message(watcher: Watcher, scheduler: Scheduler) -> Message | None:
+    """Return the watch's next message, or None if none is ready. Past events are bulk work."""
+    if watcher.is_behind:
+        await scheduler.pause(Priority.BULK)
+    return watcher.take()

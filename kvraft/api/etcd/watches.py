@@ -16,9 +16,8 @@ from kvraft.api.common.requests import Unreadable
 from kvraft.api.etcd.errors import NO_USER_NAME, translate
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
-from kvraft.api.etcd.watch_events import Creation, creation_of, encoded
+from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_message
 from kvraft.api.execution.calls import Calls, OpenStreams, Send
-from kvraft.api.native.watches import next_message
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
 from kvraft.replica.watches import Change, Message, Watcher
@@ -73,7 +72,7 @@ class WatchStream:
         self._work = asyncio.Event()
         self._held_bytes = 0
         """Size of the events that wait for later fragments, which counts against the budget."""
-        self._send = Unanswered(calls.buffers, send, lambda: self._held_bytes).send
+        self._unanswered = Unanswered(calls.buffers, send)
 
     async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
         """Serve until the call is cancelled or fails. The client may stop sending before that."""
@@ -86,7 +85,7 @@ class WatchStream:
                 ready, self._ready = self._ready, {}
                 for watch_id in ready:
                     await self._serve(watch_id)
-                    await self._scheduler.pause(Priority.HEAVY)
+                    await self._scheduler.pause()
                 if self._owes_progress:
                     await self._report_progress()
                 if not self._ready:
@@ -94,6 +93,7 @@ class WatchStream:
             raise self._failure
         finally:
             reader.cancel()
+            self._requests = asyncio.Queue()  # the queued requests refer to this stream
             while self._watches:
                 self._watches.popitem()[1].watcher.close_soon()
 
@@ -318,7 +318,7 @@ class WatchStream:
     ) -> None:
         response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
         self._headers.fill(response.header, revision)
-        await self._send(response.SerializeToString() + events)
+        await self._unanswered.send(response.SerializeToString() + events, lambda: self._held_bytes)
 
 
 def _cancel_reason(error: CallError) -> str:

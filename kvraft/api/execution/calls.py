@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
@@ -102,10 +102,13 @@ class Calls:
         return found[0]
 
     def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> "asyncio.Task[None]":
-        """Run a part of a handler in a task of its own, whose steps the scheduler paces."""
+        """Run a part of a handler in a task of its own, which is paced like the handler."""
+        scheduler = self.gateway.scheduler
+        origin = scheduler.origin
 
         async def paced() -> None:
-            await self.gateway.scheduler.pace(function())
+            with suppress(asyncio.CancelledError):  # the traceback would form a reference cycle
+                await scheduler.pace(function(), origin)
 
         return asyncio.create_task(paced())
 

@@ -51,7 +51,7 @@ class KeepAliveStream:
         self._asked: asyncio.Queue[Execution | CallError | None] = asyncio.Queue()
         self._was_answered = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
-        self._unanswered = Unanswered(calls.buffers, send, lambda: CALL_BYTES * self._asked.qsize())
+        self._unanswered = Unanswered(calls.buffers, send)
 
     async def run(self, requests: AsyncIterator[Any]) -> None:
         """Serve until the client closes the stream; raise CallError if a keepalive fails."""
@@ -63,7 +63,7 @@ class KeepAliveStream:
                 with closing(item):
                     response = await item.response(self._response_type)
                 self._was_answered.set()
-                await self._unanswered.send(response)
+                await self._unanswered.send(response, lambda: CALL_BYTES * self._asked.qsize())
                 self._slots.release()
             await reader  # propagates any exception of the reader task
         finally:

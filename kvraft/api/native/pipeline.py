@@ -47,7 +47,6 @@ from kvraft.core.validation import not_within
 from kvraft.replica.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.traits import TRAITS
-from kvraft.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], Call]
@@ -113,7 +112,7 @@ class PipelineStream:
         self._scheduler, self._slices = self._gateway.scheduler, shared.calls.slices
         self._begin, self._traffic = shared.begin, shared.traffic
         self._context, self._shared = context, shared
-        self._unanswered = Unanswered(shared.calls.buffers, send, self._held_bytes)
+        self._unanswered = Unanswered(shared.calls.buffers, send)
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
         self._open_bytes = self._counted = 0
@@ -160,7 +159,7 @@ class PipelineStream:
                         await self._write(response)
                     del response
                     if self._ready:
-                        await self._scheduler.pause(Priority.HEAVY)
+                        await self._scheduler.pause()
                     continue
                 if reader.done() and not reader.cancelled():
                     reader.result()  # re-raise at once if the reader task has crashed
@@ -179,6 +178,7 @@ class PipelineStream:
             self._allowance()
             for call in self._followed.values():
                 call.close()
+            self._followed.clear()
 
     def _has_work(self, reader: asyncio.Task[None]) -> bool:
         """Return whether the stream still has replies to send, now or later.
@@ -223,7 +223,7 @@ class PipelineStream:
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is overloaded."""
         if len(self._open) < self._allowance():
-            await self._scheduler.turn(Priority.HEAVY)
+            await self._scheduler.turn()
         while len(self._open) >= self._allowance():
             self._unanswered.update()
             self._room.clear()
@@ -353,6 +353,7 @@ class PipelineStream:
         try:
             built = call.respond(into)
         except CallError as error:
+            error.__traceback__ = None  # the call holds the error, whose frames hold the call
             reply.error.CopyFrom(status_of(error, self._gateway.endpoints()))
         else:
             if built is None:
@@ -416,7 +417,7 @@ class PipelineStream:
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
         try:
-            await self._unanswered.send(response)
+            await self._unanswered.send(response, self._held_bytes)
         except asyncio.CancelledError:
             if not self._is_stalled or writer is None or writer.uncancel():
                 raise

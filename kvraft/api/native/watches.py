@@ -21,8 +21,8 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import KeyValue
 from kvraft.core.validation import name_refusal
-from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.replica.watches import Change, Kind, Message, WatchSpec
+from kvraft.scheduler import Priority
 from kvraft.v1 import watch_pb2
 
 HISTORY_PAGE_MAX: Final = 200
@@ -101,13 +101,6 @@ def _following(found: Iterable[Revision], position: watch_pb2.HistoryPosition) -
             is_skipping = event.key != position.key
         else:
             yield Change(revision, event, user, unix_ms)
-
-
-async def next_message(watcher: Watcher, scheduler: Scheduler) -> Message | None:
-    """Return the watch's next message, or None if none is ready. Past events are bulk work."""
-    if watcher.is_behind:
-        await scheduler.pause(Priority.BULK)
-    return watcher.take()
 
 
 class WatchService:

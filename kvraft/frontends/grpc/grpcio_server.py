@@ -21,6 +21,7 @@ from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of, status_for
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
+from kvraft.scheduler import Origin
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
@@ -141,14 +142,16 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
     async def answer(
         request: Any, context: RequestContext, rpc: grpc.aio.ServicerContext[Any, Any]
     ) -> Any:
+        origin = Origin(context.caller)
         if not method.streams_responses:
-            response = await pace(method.handler(request, context))
+            response = await pace(method.handler(request, context), origin)
             if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:
                 return await asyncio.to_thread(encode, response)  # joining releases the GIL
             return encode(response)
         if context.cluster is not None:
             await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
-        return await pace(method.handler(request, context, lambda each: rpc.write(encode(each))))
+        handling = method.handler(request, context, lambda each: rpc.write(encode(each)))
+        return await pace(handling, origin)
 
     async def serve(request: Any, rpc: grpc.aio.ServicerContext[Any, Any]) -> Any:
         try:

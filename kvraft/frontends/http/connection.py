@@ -100,6 +100,8 @@ class Request:
         await self.connection.drain(self.stall_s)
 
 
+HEAVY_BYTES = 8 << 10
+"""On a busy node, this much input waits behind the requests of light clients."""
 _TOKEN_HEADERS = frozenset(
     f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
 )
@@ -125,6 +127,8 @@ class Connection(asyncio.Protocol):
         """The current request's reservation. That of the connection follows its latest request."""
         self._input_bytes = 0
         """Size of the input that has arrived since the connection was last idle."""
+        self._unparsed_bytes = 0
+        """Size of the input that waits for its turn."""
         self._served_bytes = 0
         """Size of the current request's body, and of the input that has followed it."""
         self._held_bytes = 0
@@ -193,6 +197,7 @@ class Connection(asyncio.Protocol):
         if self._is_idle:
             self._is_idle = False
             self._end_after(self._limits.head_s)
+        self._unparsed_bytes += len(data)
         self._read_in_turn()
 
     def pause_writing(self) -> None:
@@ -205,7 +210,7 @@ class Connection(asyncio.Protocol):
 
     def _charge(self) -> None:
         """Count an unfinished request or an unread response against the node's memory budget."""
-        size = len(self._body) + self._held_bytes
+        size = len(self._body) + self._unparsed_bytes + self._held_bytes
         unread = 0
         if not self._room.is_set():  # the handler holds a second copy of the response
             unread = 2 * self._transport.get_write_buffer_size()
@@ -240,7 +245,11 @@ class Connection(asyncio.Protocol):
     def abort(self) -> None:
         self._transport.abort()
 
-    evict = abort
+    def evict(self) -> None:
+        """Close the connection, and free its input now: a queued step may still refer to it."""
+        self._transport.abort()
+        if self._task is None:
+            self._http, self._body, self._unparsed_bytes = self._new_http(), bytearray(), 0
 
     # -- reading
 
@@ -252,6 +261,8 @@ class Connection(asyncio.Protocol):
         if priority is Priority.LIGHT and self._scheduler.has_time():
             self._scheduler.run(priority, self._read)
         else:
+            if priority is Priority.LIGHT and self._unparsed_bytes >= HEAVY_BYTES:
+                priority = Priority.HEAVY
             step = partial(self._take_turn, was_reading=self._transport.is_reading())
             self._scheduler.soon(priority, step)
             self._transport.pause_reading()
@@ -265,6 +276,7 @@ class Connection(asyncio.Protocol):
             self._charge()
 
     def _read(self) -> None:
+        self._unparsed_bytes = 0
         while True:
             try:
                 event = self._http.next_event()
@@ -394,7 +406,7 @@ class Connection(asyncio.Protocol):
                 self._write_whole(response, with_body=request.method != "HEAD")
             self._end_after(None)
             await self.drain()
-        except ClientGoneError:
+        except (ClientGoneError, asyncio.CancelledError):  # a cancelled task would form a cycle
             self._transport.abort()
         except Exception:  # a failed request must not stop the node
             logger.exception("HTTP: failed to send a response")

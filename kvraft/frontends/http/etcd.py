@@ -130,7 +130,7 @@ async def _all(
         yield first
     with suppress(JsonError):
         while requests.left:
-            await scheduler.pause(Priority.HEAVY)  # a body can hold a million requests
+            await scheduler.pause()  # a body can hold a million requests
             yield await parsed(requests.left, requests.read)
 
 

@@ -37,7 +37,6 @@ from kvraft.frontends.metadata import (
     status_for,
     token_credential,
 )
-from kvraft.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
 
@@ -239,6 +238,7 @@ class _Call:
 
     def _status_of(self, error: Exception) -> Status:
         if isinstance(error, CallError):
+            error.__traceback__ = None  # the call may hold the error, whose frames hold the call
             return status_for(self._router.services, self._method, error)
         logger.error("a gRPC call failed", exc_info=error)  # a handler's bug fails only this call
         return unexpected(error)
@@ -354,8 +354,6 @@ class _TaskCall(_Call):
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        # A cancelled task keeps its traceback, and so this call and its unsent response. A
-        # reference from the call to the task would keep both until the next garbage collection.
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -364,17 +362,18 @@ class _TaskCall(_Call):
 
     async def _run(self, request: Any) -> None:
         method, stream = self._method, self._stream
-        pace = partial(self._router.scheduler.pace, is_heavy=stream.is_one_of_many())
+        pace, origin = self._router.scheduler.pace, stream.origin(self._caller.address)
         try:
             context = self._context()
             stream.credential = context.credential
             if method.streams_responses:
                 if context.cluster is not None:
                     stream.send_headers(((CLUSTER_KEY, context.cluster),))
-                await pace(method.handler(request, context, self._send), stream.is_over_share)
+                await pace(method.handler(request, context, self._send), origin)
             else:
-                handling = pace(method.handler(request, context), stream.is_over_share)
-                stream.write(method.encode(await handling))
+                stream.write(method.encode(await pace(method.handler(request, context), origin)))
+        except asyncio.CancelledError:
+            pass  # the traceback would keep the unsent response in a reference cycle
         except Exception as error:  # noqa: BLE001
             self._task = None
             if method.streams_requests:
@@ -390,7 +389,7 @@ class _TaskCall(_Call):
         await self._stream.drain()
         scheduler = self._router.scheduler
         if self._stream.has_ended or scheduler.should_yield():
-            await scheduler.turn(Priority.HEAVY)  # also delivers the cancellation of an ended call
+            await scheduler.turn()  # also delivers the cancellation of an ended call
 
     def _enqueue(self, data: bytes | None) -> None:
         self._requests.append(data)
@@ -404,7 +403,7 @@ class _TaskCall(_Call):
     async def __anext__(self) -> Any:
         requests = self._requests
         if requests:
-            await self._router.scheduler.pause(Priority.HEAVY)
+            await self._router.scheduler.pause()
         while not requests:
             self._stream.resume()
             self._arrival = self._router.loop.create_future()

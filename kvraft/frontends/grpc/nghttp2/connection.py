@@ -216,7 +216,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._caller.reservation.is_over_share():
             priority = Priority.STRANGER
         else:
-            priority = Priority.HEAVY if is_heavy else Priority.LIGHT
+            priority = Priority.HEAVY if is_heavy or self.is_heavy() else Priority.LIGHT
         self._scheduler.soon(priority, self._read_backlog)
 
     def _read_backlog(self) -> None:
@@ -615,7 +615,8 @@ class Connection(asyncio.BufferedProtocol):
             if self._scheduler.has_time():
                 self._scheduler.run(Priority.LIGHT, self._close_streams)
             else:
-                self._scheduler.soon(Priority.LIGHT, self._close_streams)
+                priority = Priority.HEAVY if self.is_heavy() else Priority.LIGHT
+                self._scheduler.soon(priority, self._close_streams)
 
     def _close_streams(self) -> None:
         """Stop the calls of a closed connection. Thousands of them take several turns."""

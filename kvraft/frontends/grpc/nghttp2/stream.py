@@ -24,6 +24,7 @@ from kvraft.frontends.grpc.status import (
     too_large_unpacked,
 )
 from kvraft.frontends.metadata import Metadata
+from kvraft.scheduler import Origin
 
 QUEUED_BYTES: Final = 16 << 10
 """A handler waits before sending its next message while this many bytes are unsent."""
@@ -372,9 +373,9 @@ class Stream:
         else:
             self.end(self.call.eviction_status(self._link.budget.error))
 
-    def is_one_of_many(self) -> bool:
-        """Return whether the stream's connection has more than its fair share of streams."""
-        return self._link.is_heavy()
+    def origin(self, address: str) -> Origin:
+        """Describe the client at `address` for the scheduler."""
+        return Origin(address, self._link.is_heavy(), self.is_over_share)
 
     def is_over_share(self) -> bool:
         """Return whether the caller is one of many strangers at its address."""

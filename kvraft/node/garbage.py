@@ -1,0 +1,49 @@
+"""Keeps the pauses of Python's garbage collector short, because nothing can interrupt them.
+
+A full collection visits every object that is not frozen. With a large store, or with tens of
+thousands of open calls, it would take as long as an election timeout. A node therefore freezes its
+objects whenever its heap has grown.
+
+Reference counting still frees a frozen object, but a reference cycle with a frozen object is never
+freed. Calls, connections and state machines must not leave cycles behind. Because only a heap of a
+new size is frozen, a cycle that was overlooked wastes a bounded amount of memory.
+"""
+
+import gc
+import sys
+from collections.abc import Callable, Mapping
+from typing import Final
+
+THRESHOLDS: Final = 2_000, 10, 1
+"""The arguments of `gc.set_threshold`. With fewer than 2,000 new objects, a few dozen calls in
+flight start a collection that finds no garbage. A full collection is due after 44,000 new objects.
+"""
+GROWTH: Final = 1.1
+GROWTH_BLOCKS: Final = 100_000
+"""The heap is frozen again when it has grown by a tenth, and by at least this many allocations."""
+_FULL: Final = 2
+
+
+class SurvivorFreezer:
+    """A callback of the collector that freezes the survivors of a full collection."""
+
+    def __init__(
+        self,
+        count_blocks: Callable[[], int] = sys.getallocatedblocks,
+        freeze: Callable[[], None] = gc.freeze,
+    ) -> None:
+        self._count_blocks, self._freeze = count_blocks, freeze
+        self._frozen_blocks = count_blocks()
+
+    def __call__(self, phase: str, info: Mapping[str, int]) -> None:
+        if phase == "stop" and info["generation"] == _FULL:
+            blocks, frozen = self._count_blocks(), self._frozen_blocks
+            if blocks >= max(frozen * GROWTH, frozen + GROWTH_BLOCKS):
+                self._frozen_blocks = blocks
+                self._freeze()
+
+
+def limit_pauses() -> None:
+    """Configure the collector for the rest of the process's life."""
+    gc.set_threshold(*THRESHOLDS)
+    gc.callbacks.append(SurvivorFreezer())
