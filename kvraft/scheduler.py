@@ -174,12 +174,12 @@ class Scheduler:
         """Return whether a client's new work may `run` as LIGHT at once, without queueing."""
         return self._light.left_s > 0 and not self._light.tasks
 
-    def run(self, priority: Priority, work: Callable[..., T], *args: Any) -> T:
+    def run(self, priority: Priority, work: Callable[..., T], *args: Any, **named: Any) -> T:
         """Call `work` now, and charge its time to a class."""
         outer = self._running
         self._switch(self._classes[priority])
         try:
-            return work(*args)
+            return work(*args, **named)
         finally:
             self._switch(outer)
 

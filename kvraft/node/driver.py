@@ -12,6 +12,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NoReturn, cast
 
 from kvraft import platforms
@@ -53,14 +54,11 @@ def log_event(text: str, *, warning: bool = False) -> None:
 class MeasuredEngine:
     """The engine as the network and the disk call it: their work counts as consensus."""
 
-    def __init__(self, engine: RaftEngine, scheduler: Scheduler) -> None:
-        self._engine, self._run = engine, scheduler.run
-
-    def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        self._run(Priority.CONSENSUS, lambda: self._engine.on_message(peer, message, more=more))
-
-    def on_durable(self, sequence: int) -> None:
-        self._run(Priority.CONSENSUS, self._engine.on_durable, sequence)
+    def __init__(self, engine: RaftEngine, scheduler: Scheduler, transport: PeerTransport) -> None:
+        self._engine, run = engine, partial(scheduler.run, Priority.CONSENSUS)
+        self.on_message = partial(run, engine.on_message)
+        # Sending the acknowledgements at once saves a loop iteration for each write.
+        self.on_durable = partial(run, transport.corked, engine.on_durable)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
@@ -101,7 +99,7 @@ class Driver:
         self.forget = transport.forget
         self.replica = build_replica(self)
         self.engine = cast("RaftEngine", self.replica.consensus)
-        self.measured_engine = MeasuredEngine(self.engine, self.scheduler)
+        self.measured_engine = MeasuredEngine(self.engine, self.scheduler, transport)
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
 

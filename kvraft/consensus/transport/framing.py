@@ -553,12 +553,12 @@ class Outbox:
 
     def corked(self, work: Callable[[T], None], argument: T) -> None:
         """Call `work`, then immediately write the messages that it queued to their sockets."""
-        self._is_corked = True
+        was_corked, self._is_corked = self._is_corked, True
         try:
             work(argument)
         finally:
-            self._is_corked = False
-            if self._flushes:
+            self._is_corked = was_corked
+            if self._flushes and not was_corked:
                 self._flush()
 
     def _flush(self) -> None:

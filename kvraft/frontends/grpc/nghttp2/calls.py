@@ -328,7 +328,8 @@ class _TaskCall(_Call):
             self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
 
     def on_message(self, data: bytes) -> None:
-        self._router.starter.start()  # the message may release the lock of an earlier write
+        if (starter := self._router.starter).waiting:
+            starter.start()  # the message may release the lock of an earlier write
         self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
         if self._method.streams_requests:
             self._has_request = True

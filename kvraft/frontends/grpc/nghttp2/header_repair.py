@@ -172,7 +172,9 @@ def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
 
 def _string(block: bytes, at: int) -> tuple[bytes, bool, int]:
     """Return a string as it was sent, whether it has the Huffman code, and its end."""
-    size, start = _integer(block, at, 0x7F)
+    size, start = block[at] & 0x7F, at + 1
+    if size == 0x7F:
+        size, start = _integer(block, at, 0x7F)
     if start + size > len(block):
         raise IndexError(at)
     return block[start : start + size], block[at] >= 0x80, start + size
