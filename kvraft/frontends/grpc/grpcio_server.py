@@ -17,11 +17,14 @@ from kvraft.api.execution.methods import LARGEST_MESSAGE_BYTES, Method
 from kvraft.api.execution.strangers import Reservation, Strangers
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
+from kvraft.frontends.grpc.compression import GZIP_MAGIC, unpacked
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of, status_for
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
 from kvraft.scheduler import Origin
+
+_ACCEPTED_ENCODINGS = 1 << grpc.Compression.NoCompression | 1 << grpc.Compression.Gzip
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
@@ -31,9 +34,10 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
         ("grpc.so_reuseport", 0),
         ("grpc.max_receive_message_length", limits.message_bytes),
         ("grpc.max_send_message_length", LARGEST_MESSAGE_BYTES),  # each method has its own limit
-        # Disable compression: 4 MiB could expand to 4 GiB, and gRPC 1.71 decompresses a message
-        # before it checks the size.
-        ("grpc.compression_enabled_algorithms_bitset", 1),
+        ("grpc.compression_enabled_algorithms_bitset", _ACCEPTED_ENCODINGS),
+        # `_Codec` unpacks requests: 4 MiB could expand to 4 GiB, and gRPC 1.71 decompresses a whole
+        # message before it checks the size.
+        ("grpc.per_message_decompression", 0),
         ("grpc.max_allowed_incoming_connections", limits.connections),
         ("grpc.max_concurrent_streams", limits.connection_calls()),
         ("grpc.keepalive_time_ms", limits.keepalive_ms),
@@ -89,6 +93,13 @@ class _Codec:
             reservation.add(len(data))
         if len(data) > self._sizes.receive_bytes:
             raise status_error(self._sizes.request_status(len(data)), Reason.TOO_LARGE)
+        if data.startswith(GZIP_MAGIC):  # grpcio does not pass on the message's compression flag
+            message = unpacked(data, self._sizes.receive_bytes)
+            if not isinstance(message, bytes):
+                raise status_error(message)
+            if reservation is not None:
+                reservation.add(len(message))
+            data = message
         return self._method.decode(data)
 
     async def decode_each(

@@ -1,7 +1,6 @@
 """One gRPC call on an HTTP/2 stream: message framing, flow control and the final status."""
 
 import asyncio
-import zlib
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from struct import Struct
@@ -14,14 +13,13 @@ from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import MessageLimits
 from kvraft.api.execution.strangers import Reservation
 from kvraft.core.commands import Outcome
+from kvraft.frontends.grpc.compression import unpacked
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
     ENDS_INSIDE_MESSAGE,
-    INVALID_GZIP,
     NOT_GRPC,
     UNEXPECTED_COMPRESSION,
     compression_disabled,
-    too_large_unpacked,
 )
 from kvraft.frontends.metadata import Metadata
 from kvraft.scheduler import Origin
@@ -33,7 +31,6 @@ STREAM_BYTES: Final = 2 << 10
 
 _PREFIX: Final = Struct(">BI")
 """The compression flag and the length that precede each gRPC message."""
-_GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _OPENING: Final = ((b":status", b"200"), _CONTENT_TYPE)
 _ACCEPTED_ENCODINGS: Final = (b"grpc-accept-encoding", b"identity,gzip")
@@ -201,20 +198,13 @@ class Stream:
 
     def _unpack(self, call: Call, packed: bytes) -> None:
         """Pass on a message in the gzip format. Unpacking stops at the size limit."""
-        limit, unpacker = self.rules.sizes.receive_bytes, zlib.decompressobj(_GZIP_FORMAT)
-        try:
-            message = unpacker.decompress(packed, limit + 1)
-        except zlib.error:
-            self.end(INVALID_GZIP)
+        message = unpacked(packed, self.rules.sizes.receive_bytes)
+        if not isinstance(message, bytes):
+            self.end(message)
             return
         if self.reservation is not None:
             self.reservation.add(len(message))
-        if len(message) > limit:
-            self.end(too_large_unpacked(limit))
-        elif not unpacker.eof or unpacker.unused_data:
-            self.end(INVALID_GZIP)
-        else:
-            call.on_message(message)
+        call.on_message(message)
 
     def receive_end(self) -> None:
         self.is_request_complete = True

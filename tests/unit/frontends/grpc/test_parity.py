@@ -27,6 +27,7 @@ from kvraft.api.services import SERVICES, Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
+from kvraft.frontends.grpc.status import too_large_unpacked
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
@@ -57,6 +58,8 @@ VALID = {
     )
 }
 UNDECODABLE = b"\x0a\xff"
+PADDING = b"\xfa\x7f\x7f" + bytes(127)
+"""An unknown field with the number 2047."""
 
 
 def valid(path: str) -> bytes:
@@ -235,12 +238,21 @@ async def test_an_oversized_response(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("path", KINDS)
-@pytest.mark.parametrize("compression", [grpc.Compression.NoCompression, grpc.Compression.Deflate])
+@pytest.mark.parametrize("compression", grpc.Compression)
 async def test_compression(pair: Pair, path: str, compression: grpc.Compression) -> None:
-    """Only the default server accepts gzip, because grpcio unpacks without a limit."""
-    seen = await pair.same(path, valid(path), compression=compression)
-    is_plain = compression is grpc.Compression.NoCompression
-    assert seen.code is (StatusCode.OK if is_plain else StatusCode.UNIMPLEMENTED)
+    """The client compresses only a message that becomes smaller, so the request is padded."""
+    seen = await pair.same(path, valid(path) + PADDING, compression=compression)
+    is_refused = compression is grpc.Compression.Deflate
+    assert seen.code is (StatusCode.UNIMPLEMENTED if is_refused else StatusCode.OK)
+
+
+@pytest.mark.parametrize("path", KINDS)
+async def test_unpacking_stops_at_the_size_limit(pair: Pair, path: str) -> None:
+    """The text is kvraft's own, which shows that grpcio has not unpacked the whole message."""
+    await pair.start(ServiceLimits(message_bytes=100_000))
+    seen = await pair.same(path, bytes(1_000_000), compression=grpc.Compression.Gzip)
+    assert seen.code is StatusCode.RESOURCE_EXHAUSTED
+    assert seen.details == too_large_unpacked(100_000).message
 
 
 @pytest.mark.parametrize("path", KINDS)
