@@ -3,8 +3,10 @@
 The cluster has no nodes, so its pods stay pending.
 """
 
+import json
 import os
 import re
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from urllib.parse import quote
@@ -132,8 +134,8 @@ def scale_down_and_delete_the_namespace(plane):
 
 
 @pytest.fixture(scope="session")
-def programs():
-    return tools.kubernetes()
+def programs(request):
+    return getattr(request, "param", tools.kubernetes)()
 
 
 @pytest.fixture
@@ -191,3 +193,61 @@ def test_the_control_plane_works_through_restarts_and_compaction(plane):
 
     print(f"calls repeated after a lost connection: {plane.repeated_calls}")
     assert STORE_FAILURE.findall(plane.log()) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("programs", [tools.old_kubernetes], indirect=True)
+@pytest.mark.parametrize("store", ["open", "closed"], indirect=True)
+def test_release_1_23_works(plane):
+    plane.restart("--watch-cache=false")
+    plane.start_controllers()
+    create_a_namespace_once(plane)
+    start = version_of(plane.call("GET", PODS))
+    define_a_custom_resource(plane)
+    deploy(plane)
+    lose_no_concurrent_update(plane)
+    read_pages_of_one_revision(plane)
+    replay_the_creation_of_the_pods(plane, start)
+    scale_down_and_delete_the_namespace(plane)
+
+    assert plane.call("GET", "/version")["minor"].startswith("23")
+    assert STORE_FAILURE.findall(plane.log()) == []
+
+
+@pytest.mark.parametrize("store", ["closed"], indirect=True)
+def test_kubeadm_accepts_the_cluster_as_an_external_etcd(programs, store, access, tmp_path):
+    """The checks of the host fail here, so all errors become warnings. The empty PATH and the
+    missing socket keep kubeadm away from the host's services.
+    """
+    files = {"caFile": "ca.pem", "certFile": "kube-apiserver.pem", "keyFile": "kube-apiserver.key"}
+    external = {name: str(access.tls / file) for name, file in files.items()}
+    external["endpoints"] = [f"https://{each}" for each in store.endpoints]
+    node = {"name": "localhost", "criSocket": f"unix://{tmp_path}/none", "imagePullPolicy": "Never"}
+    release = tools.run(programs / "kubeadm", "version", "-o", "short").strip()
+    settings = {
+        "InitConfiguration": {
+            "nodeRegistration": node,
+            "localAPIEndpoint": {"advertiseAddress": "198.51.100.1"},
+        },
+        "ClusterConfiguration": {"kubernetesVersion": release, "etcd": {"external": external}},
+    }
+    (file := tmp_path / "kubeadm.yaml").write_text(
+        "\n---\n".join(
+            json.dumps({"apiVersion": "kubeadm.k8s.io/v1beta4", "kind": kind, **fields})
+            for kind, fields in settings.items()
+        )
+    )
+    words = ["init", "phase", "preflight", "--dry-run", "--ignore-preflight-errors=all", "-v=1"]
+
+    done = subprocess.run(
+        [programs / "kubeadm", *words, f"--config={file}"],
+        env=tools.environment(PATH="", KUBEADM_INIT_DRYRUN_DIR=tmp_path),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+
+    assert done.returncode == 0, done.stdout
+    assert "validating the external etcd version" in done.stdout
+    assert "ExternalEtcd" not in done.stdout

@@ -88,24 +88,34 @@ def etcd_program(name: str) -> Path:
         return build_go(package, TOOLS / f"{name}.new").replace(TOOLS / name)
 
 
-def kubernetes() -> Path:
-    """Return the directory with kube-apiserver and kube-controller-manager, from conda-forge."""
+def _from_conda_forge(tool: str, package: str) -> Path:
+    """Return the directory with a package's programs."""
 
     def install(prefix: Path) -> None:
         require("micromamba")
-        run("micromamba", "create", "-q", "-y", "-p", prefix, "-c", "conda-forge", KUBERNETES)
+        run("micromamba", "create", "-q", "-y", "-p", prefix, "-c", "conda-forge", package)
 
-    return _installed("kubernetes", install) / "bin"
+    return _installed(tool, install) / "bin"
+
+
+def kubernetes() -> Path:
+    """Return the directory with kube-apiserver, kube-controller-manager and kubeadm."""
+    return _from_conda_forge("kubernetes", KUBERNETES)
+
+
+def old_kubernetes() -> Path:
+    """Return the same programs of a release that was built with etcd's Go client 3.5.0."""
+    return _from_conda_forge("kubernetes-1.23", "kubernetes-server=1.23")
+
+
+def old_coredns() -> Path:
+    """Return a CoreDNS that was built with a prerelease of etcd's Go client 3.5.0."""
+    return _from_conda_forge("coredns-1.8.4", "coredns=1.8.4") / "coredns"
 
 
 def caddy() -> Path:
     """Return Caddy from the PATH, or else from conda-forge."""
-
-    def install(prefix: Path) -> None:
-        require("micromamba")
-        run("micromamba", "create", "-q", "-y", "-p", prefix, "-c", "conda-forge", "caddy=2")
-
-    return Path(shutil.which("caddy") or _installed("caddy", install) / "bin/caddy")
+    return Path(shutil.which("caddy") or _from_conda_forge("caddy", "caddy=2") / "caddy")
 
 
 def python() -> Path:
