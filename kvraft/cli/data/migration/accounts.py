@@ -6,6 +6,7 @@ from enum import IntEnum
 from secrets import token_urlsafe
 from typing import NamedTuple
 
+from kvraft.cli.data.migration.access import Login
 from kvraft.cli.data.migration.connection import Connection, CopyFailed, Rejected, concurrently
 from kvraft.cli.data.migration.journal import Journal
 from kvraft.core.access_commands import ROOT
@@ -90,11 +91,14 @@ def read_accounts(store: Connection, prefix: bytes = b"") -> set[Fact]:
     return roles.union(*concurrently(user, store.auth("UserList").users))
 
 
-def copy_accounts(wanted: set[Fact], target: Connection, journal: Journal) -> Accounts:
+def copy_accounts(
+    wanted: set[Fact], target: Connection, journal: Journal, login: Login | None = None
+) -> Accounts:
     """Add the facts that the target lacks, and remove those of earlier runs that are not wanted.
 
     A role or user that no run has created stays as it is, and no user gets such a role unless its
     permissions are the wanted ones. Equal names in two stores need not mean the same people.
+    If the user of `login` is added, that user gets the login's password.
     """
     present = read_accounts(target)
     own = {Fact(*each) for each in journal.accounts}
@@ -113,7 +117,7 @@ def copy_accounts(wanted: set[Fact], target: Connection, journal: Journal) -> Ac
     for fact in sorted(missing):
         try:
             if failed.isdisjoint(_needs(fact)):
-                _add(target, fact)
+                _add(target, fact, login)
             else:
                 failed.add(fact)
         except Rejected as error:
@@ -158,13 +162,15 @@ def _needs(fact: Fact) -> tuple[Fact, Fact]:
     return Fact(Part.ROLE, fact.role), Fact(Part.USER, user=fact.user)
 
 
-def _add(store: Connection, fact: Fact) -> None:
+def _add(store: Connection, fact: Fact, login: Login | None) -> None:
     match fact.part:
         case Part.ROLE:
             store.auth("RoleAdd", name=fact.role)
         case Part.PERMISSION:
             permission = {"permType": fact.type, **_range(fact)}
             store.auth("RoleGrantPermission", name=fact.role, perm=permission)
+        case Part.USER if login is not None and login.user == fact.user:
+            store.auth("UserAdd", name=fact.user, password=login.password)
         case Part.USER if store.name == "etcd":
             # In etcd, a user who is added without a password can never get one.
             store.auth("UserAdd", name=fact.user, password=token_urlsafe())

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import typer
 
 from kvraft.cli.data.migration import report
-from kvraft.cli.data.migration.access import etcd_access, kvraft_access
+from kvraft.cli.data.migration.access import Login, etcd_access, kvraft_access
 from kvraft.cli.data.migration.accounts import Accounts, copy_accounts, read_accounts
 from kvraft.cli.data.migration.capacity import Demand
 from kvraft.cli.data.migration.comparison import OWN_PREFIX, Comparison, Kind
@@ -60,7 +60,8 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices, fences: list
     metadata = [
         ("kvraft-fence", f"{quote(lock)}={token}") for lock, token in fences_in(fences) or ()
     ]
-    stores = connected(etcd_access(options), kvraft_access(settings), settings.timeout)
+    etcd = etcd_access(options)
+    stores = connected(etcd, kvraft_access(settings), settings.timeout)
     with stores as (source, target, keeper), settings.client() as kv:
         try:
             _check_version(kv)
@@ -74,7 +75,9 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices, fences: list
             raise failure(f"error: {NOTHING_WRITTEN}: {error}") from error
         result = None
         if not (choices.dry_run or plan.is_refused):
-            plan, result = _copy(kv, comparison, plan, keeper, has_logins=has_logins)
+            # Closing a cluster whose only administrators lack passwords would lock everybody out.
+            login = etcd.login if is_exposed else None
+            plan, result = _copy(kv, comparison, plan, keeper, login, has_logins=has_logins)
     with printing_result(NOTHING_WRITTEN if result is None else "the keys were imported"):
         _print_report(comparison, plan, result, as_json=settings.as_json)
     if result is not None and is_exposed:
@@ -137,7 +140,13 @@ def _refusals(plan: Plan) -> Iterator[str]:
 
 
 def _copy(
-    kv: "Client", comparison: Comparison, checked: Plan, keeper: LeaseKeeper, *, has_logins: bool
+    kv: "Client",
+    comparison: Comparison,
+    checked: Plan,
+    keeper: LeaseKeeper,
+    login: Login | None,
+    *,
+    has_logins: bool,
 ) -> tuple[Plan, Result]:
     """Carry out the import. Return the plan that was followed, and the result."""
     source, plan = comparison.source, checked
@@ -152,7 +161,7 @@ def _copy(
     copier = Copier(comparison, plan)
     with copier.resumable("import"):
         keeper.hold(comparison.leases.ttls)
-        accounts = _copy_accounts(comparison) if has_logins else Accounts()
+        accounts = _copy_accounts(comparison, login) if has_logins else Accounts()
         users = kv.access.users() if accounts.users else []
         copier.copy()
         comparison.journal.mark_verified()
@@ -163,13 +172,13 @@ def _copy(
     return plan, Result(separation, accounts, lacking, revision, changes)
 
 
-def _copy_accounts(comparison: Comparison) -> Accounts:
+def _copy_accounts(comparison: Comparison, login: Login | None) -> Accounts:
     source = comparison.source
     try:
         store = source.connection
         wanted = read_accounts(store, source.prefix)
         store = comparison.target
-        return copy_accounts(wanted, store, comparison.journal)
+        return copy_accounts(wanted, store, comparison.journal, login)
     except Rejected as error:
         if error.text != PERMISSION_DENIED:
             raise

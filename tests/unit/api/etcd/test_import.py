@@ -639,6 +639,29 @@ def test_only_an_open_target_causes_warnings(run_as_root, target, tmp_path):
     assert "WARNING" not in run_as_root("--token-file", str(token)).stderr
 
 
+@pytest.mark.parametrize("is_open", [True, False])
+def test_only_an_open_target_gets_the_administrators_password(
+    run, source, target, tmp_path, is_open
+):
+    source.add_user("app")
+    source.close()
+    source.client.access.set_password("root", "secret")
+    (password := tmp_path / "password").write_text("secret")
+    words = ["--etcd-user", "root", "--etcd-password-file", str(password), "-o", "json"]
+    if not is_open:
+        (token := tmp_path / "token").write_text(target.close("alice"))
+        words += ["--token-file", str(token)]
+
+    shown = json.loads(run(*words).stdout)
+
+    assert shown["users_without_password"] == (["app"] if is_open else ["app", "root"])
+    if is_open:
+        target.api.auth("AuthEnable")
+        access = Access("kvraft", [target.address], login=Login("root", "secret"))
+        with Connection(access, 60) as root:
+            assert root.auth("UserList").users == ["app", "root"]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "flags", "status"), [("n", [], 2), ("y", [], 0), ("n", ["--allow-open"], 0)]
