@@ -5,7 +5,7 @@ import re
 import secrets
 import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
@@ -96,6 +96,14 @@ class ControlPlane:
         assert status in accepted, f"{method} {path}: {status} {text[:1000]}"
         return json.loads(text)
 
+    def create_all(self, path: str, items: Iterable[object]) -> None:
+        """Create objects over one connection, because a handshake costs more than a creation."""
+        with self._connection() as server:
+            for item in items:
+                response = self._request(server, "POST", path, item)
+                text = response.read()
+                assert response.status == 201, text
+
     def serves(self, path: str) -> bool:
         with suppress(OSError), self._response("GET", path) as response:
             return response.status == 200
@@ -124,10 +132,18 @@ class ControlPlane:
 
     @contextmanager
     def _response(self, method: str, path: str, body: object = None) -> Iterator[HTTPResponse]:
+        with self._connection() as server:
+            yield self._request(server, method, path, body)
+
+    def _connection(self) -> closing[HTTPSConnection]:
         for program, process in self._processes.items():
             assert process.poll() is None, self.log(program)[-3000:]
+        return closing(HTTPSConnection(self._address, context=self._tls, timeout=LIMIT_S))
+
+    def _request(
+        self, server: HTTPSConnection, method: str, path: str, body: object
+    ) -> HTTPResponse:
         kind = "merge-patch+json" if method == "PATCH" else "json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": f"application/{kind}"}
-        with closing(HTTPSConnection(self._address, context=self._tls, timeout=LIMIT_S)) as server:
-            server.request(method, path, body and json.dumps(body), headers)
-            yield server.getresponse()
+        server.request(method, path, body and json.dumps(body), headers)
+        return server.getresponse()

@@ -28,6 +28,8 @@ SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE 
 OBJECTS = int(os.environ.get("KVRAFT_TEST_OBJECTS", "20000"))
 DOWN_S, RECOVERY_S = 20, 30
 """The longest outage of Kubernetes' API, and the time in which its controllers must work again."""
+BACKOFF_RESET_S = 120
+"""Controllers forget an outage after this time. No status shows when they have."""
 MAPS = "/api/v1/namespaces/default/configmaps"
 
 
@@ -124,12 +126,12 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         return "--etcd-servers=" + ",".join(f"https://{each}" for each in store.endpoints)
 
     def create(numbers):
-        def create_one(number):
-            data = {"text": os.urandom(750).hex()}
-            plane.call("POST", MAPS, {"metadata": {"name": f"map-{number}"}, "data": data})
-
+        maps = [
+            {"metadata": {"name": f"map-{number}"}, "data": {"text": os.urandom(750).hex()}}
+            for number in numbers
+        ]
         with ThreadPoolExecutor(8) as writers:
-            list(writers.map(create_one, numbers))
+            list(writers.map(partial(plane.create_all, MAPS), (maps[it::8] for it in range(8))))
 
     def objects():
         return {it["metadata"]["uid"]: it["data"] for it in plane.call("GET", MAPS)["items"]}
@@ -167,6 +169,7 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         plane.call("DELETE", f"{MAPS}/map-0")
         there = move("kvraft", "The final copy")
 
+        time.sleep(BACKOFF_RESET_S)
         create(range(-200, -100))
         plane.call("DELETE", f"{MAPS}/map-1")
         operator.replace_etcd()
