@@ -169,12 +169,14 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         plane.call("DELETE", f"{MAPS}/map-0")
         there = move("kvraft", "The final copy")
 
-        time.sleep(BACKOFF_RESET_S)
-        create(range(-200, -100))
-        plane.call("DELETE", f"{MAPS}/map-1")
+        reset_at = time.monotonic() + BACKOFF_RESET_S
         operator.replace_etcd()
         operator.follow("Raising the revision in advance")
         operator.raise_revision()
+        operator.follow("Exporting in advance")
+        create(range(-200, -100))
+        plane.call("DELETE", f"{MAPS}/map-1")
+        time.sleep(max(reset_at - time.monotonic(), 0))
         back = move("etcd", "Exporting")
 
     assert max(there[0], back[0]) <= DOWN_S

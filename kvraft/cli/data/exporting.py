@@ -8,6 +8,12 @@ from kvraft.cli.data.migration import options as etcd
 from kvraft.cli.ui.options import Commands, Settings
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report what would be copied.")]
+KeepJournal = Annotated[
+    bool,
+    typer.Option(
+        "--keep-journal", help="Leave the export unfinished, so that the next one copies changes."
+    ),
+]
 
 app = Commands()
 
@@ -18,6 +24,7 @@ def export(
     *,
     to_etcd: etcd.ToEtcd,
     dry_run: DryRun = False,
+    keep_journal: KeepJournal = False,
     allow_open: etcd.AllowOpen = False,
     etcd_ca: etcd.Ca = None,
     etcd_cert: etcd.Cert = None,
@@ -33,10 +40,13 @@ def export(
     Stop the programs that write to kvraft first. After an interruption, run the command again. The
     exit status is 2 if etcd has other keys, or if kvraft requires logins and etcd does not.
 
+    To shorten the outage, export with --keep-journal while kvraft is in use. The final export then
+    copies only the changes and deletions.
+
     To export keys to a file, use `kvraft list -o json`.
     """
     from kvraft.cli.data.migration import to_etcd as command  # noqa: PLC0415 - loads etcd's API
 
     access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
-    choices = etcd.Choices(dry_run=dry_run, allow_open=allow_open)
+    choices = etcd.Choices(dry_run=dry_run, allow_open=allow_open, keep_journal=keep_journal)
     command.run(settings, etcd.EtcdOptions("--to-etcd", to_etcd, *access), choices)

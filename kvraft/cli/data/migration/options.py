@@ -85,3 +85,4 @@ class Choices:
     dry_run: bool = False
     allow_open: bool = False
     compact: bool = False
+    keep_journal: bool = False

@@ -79,12 +79,13 @@ def _copy(comparison: Comparison, plan: Plan, inventory: Inventory, keeper: Leas
     with copier.resumable("export"):
         keeper.hold(comparison.leases.ttls)
         accounts = Accounts(problems=inventory.problems)
-        if inventory.accounts:
+        if not inventory.problems and (inventory.accounts or comparison.journal.accounts):
             accounts = copy_accounts(inventory.accounts, target, comparison.journal)
         copier.copy()
         changes = comparison.source.changes()
         keeper.renew_all()
-        comparison.journal.delete()
+        if not comparison.choices.keep_journal:
+            comparison.journal.delete()
         revision, _ = count_of(target, b"")
     return Result(accounts, revision, changes)
 
@@ -128,7 +129,13 @@ def _print_report(
             f"`etcdutl snapshot restore --bump-revision {bump} --mark-compacted`. Otherwise "
             "restart every program that remembers revisions"
         )
-    if not result.changes.is_empty:
+    if comparison.choices.keep_journal and comparison.journal.exists:
+        tell(
+            f"TO DO: etcd LACKS ALL CHANGES after kvraft's revision {revision}. Before any program "
+            "moves, stop the programs that write to kvraft, and run the command again without "
+            "--keep-journal"
+        )
+    elif not result.changes.is_empty:
         tell(
             f"WARNING: kvraft has changed since revision {revision} ({result.changes}), and etcd "
             "LACKS THESE CHANGES. Stop the programs that write to kvraft, and export again into an "

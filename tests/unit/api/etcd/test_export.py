@@ -60,6 +60,28 @@ def test_a_revision_that_was_raised_after_a_dry_run_needs_no_second_bump(source,
     assert (done.exit_code, "--bump-revision" in done.output) == (0, False)
 
 
+@pytest.mark.parametrize("compacts", [False, True])
+def test_a_kept_journal_lets_the_next_export_copy_only_the_changes(source, target, compacts):
+    source.put(ABC)
+    source.join(b"lock", 9, 7, 8)
+    source.add_user("leaves")
+    assert "again without --keep-journal" in export(source, target, "--keep-journal").stderr
+    assert target.values() == source.values()
+    source.put({b"a": b"changed", b"d": b"new"})
+    source.delete(b"b")
+    source.api.auth("UserDelete", name="leaves")
+    target.revoke(7)  # nobody renews leases in etcd between the two exports
+    if compacts:
+        source.compact()
+
+    done = export(source, target, "-o", "json")
+
+    shown = json.loads(done.stdout)
+    assert (shown["loaded"], shown["deleted"], "LACKS" in done.stderr) == (4, 1, False)
+    assert (target.values(), count_of(target.api, JOURNALS)[1]) == (source.values(), 0)
+    assert (target.queue(b"lock"), target.rights()) == ([9, 7, 8], source.rights())
+
+
 @pytest.mark.parametrize("values", [{b"other": b""}, {b"a": b"other"}, {b"a": b"1"}])
 def test_an_etcd_with_keys_is_refused(source, target, values):
     source.put(ABC)
