@@ -39,8 +39,8 @@ class ServiceLimits:
     """
     etcd_response_bytes: int = 64 << 20
     """Maximum size of the keys and values in a response of the etcd API. At this size, a range
-    request with a limit gets fewer keys, and other requests fail. On a node with little memory, the
-    maximum is half of `buffer_bytes`.
+    request with a limit gets fewer keys, and other requests fail. A node that knows its memory
+    limit allows half of `buffer_bytes`, which is 1/32 of its memory, but at most 1 GiB.
     """
     etcd_message_bytes: int = 2 << 20
     """Maximum size of a gRPC request message of the etcd API, as in etcd."""
@@ -128,8 +128,8 @@ class ServiceLimits:
     """
     buffer_bytes: int = 256 << 20
     """Memory budget for unfinished requests and unread responses, across all connections. Above the
-    budget, a node ends the calls that have stalled longest. A node with little memory lowers this
-    limit. With grpcio's server, the budget does not cover the buffers of gRPC itself.
+    budget, a node ends the calls that have stalled longest. A node that knows its memory limit uses
+    1/16 of it. With grpcio's server, the budget does not cover the buffers of gRPC itself.
     """
     stranger_connections: int = 8_192
     """Maximum number of connections on each listener that have not presented a valid credential,
@@ -185,9 +185,11 @@ class ServiceLimits:
 
 
 BUFFER_SHARE = 16
-"""The budget for buffered requests and responses is at most 1/16 of the memory limit."""
+"""The budget for buffered requests and responses is 1/16 of the memory limit."""
 BUFFER_LEAST_BYTES = 16 << 20
 """Lower bound for that budget, so that several messages of the maximum size fit."""
+RESPONSE_MOST_BYTES = 1 << 30
+"""Upper bound for an etcd response, which leaves a margin below protobuf's limit of 2 GiB."""
 STREAM_SHARE, STREAM_BYTES = 8, 10 << 10
 """Streams may take 1/8 of the memory limit, at this size each."""
 
@@ -195,14 +197,13 @@ STREAM_SHARE, STREAM_BYTES = 8, 10 << 10
 def service_limits(allowed: int, connections: int) -> ServiceLimits:
     """Return the limits for a memory limit of `allowed` bytes (0 if unknown)."""
     full = ServiceLimits()
-    budget = full.buffer_bytes
-    if allowed:
-        budget = min(budget, max(allowed // BUFFER_SHARE, BUFFER_LEAST_BYTES))
-    share = budget / full.buffer_bytes
+    budget = max(allowed // BUFFER_SHARE, BUFFER_LEAST_BYTES) if allowed else full.buffer_bytes
+    share = min(budget / full.buffer_bytes, 1)
     return ServiceLimits(
         connections=connections,
         node_streams=max(allowed // STREAM_SHARE // STREAM_BYTES, full.calls),
         buffer_bytes=budget,
+        etcd_response_bytes=RESPONSE_MOST_BYTES if allowed else full.etcd_response_bytes,
         stranger_connections=int(full.stranger_connections * share),
         stranger_bytes=max(int(full.stranger_bytes * share), full.message_bytes),
     )

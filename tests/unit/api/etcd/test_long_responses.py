@@ -184,9 +184,10 @@ async def test_a_stream_accepts_a_sort_target_without_an_order(kv):
 
 
 async def test_the_size_limit_is_at_most_half_of_the_buffer_budget():
-    sizes = [service_limits(mib << 20, 1).largest_etcd_response() for mib in (128, 1_024, 8_192)]
+    memories = (128, 1_024, 8_192, 65_536, 0)
+    sizes = [service_limits(mib << 20, 1).largest_etcd_response() for mib in memories]
 
-    assert sizes == [8 << 20, 32 << 20, 64 << 20]
+    assert sizes == [8 << 20, 32 << 20, 256 << 20, 1 << 30, 64 << 20]
 
 
 @pytest.mark.parametrize("limits", [SMALL_NODE])
