@@ -54,7 +54,7 @@ def test_replica_imports_nothing_that_does_io(path: Path) -> None:
         "kvraft.scheduler",
     )
 
-    assert foreign(path, CORE_MAY_IMPORT, own) == set()
+    assert foreign(path, CORE_MAY_IMPORT | {"weakref"}, own) == set()
 
 
 def test_an_import_that_does_io_is_detected_in_core(tmp_path: Path) -> None:

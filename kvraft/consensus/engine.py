@@ -1,12 +1,13 @@
 """The consensus engine: connects the Raft components, drives PySyncObj, implements `Consensus`."""
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from kvraft.consensus import messages as m
 from kvraft.consensus.interface import (
     Application,
     ApplyError,
+    Applying,
     BarrierDone,
     ConsensusStatus,
     Failure,
@@ -101,6 +102,7 @@ class RaftEngine:
         )
         self._leadership = Leadership()
         self._state_index = 0  # index of the log entry that is being applied, or was applied last
+        self._applying: Applying | None = None
         self._written_to = 0  # sequence number of the last record handed to the disk writer
         self._writing = False
         """Whether a log write is in progress; a follower applies no entries during that write."""
@@ -135,6 +137,8 @@ class RaftEngine:
             shared.application.adopt(loading, index)
         while shared.syncobj.behind:
             shared.syncobj.tick()
+            while shared.syncobj.is_paused:
+                self._apply_slice()
         if is_first:  # an active voter of an older release counts as caught up
             local, voters = self._membership.local, shared.configuration.voters
             is_active = local.identity.cluster_id and not local.identity.rejoining
@@ -166,6 +170,16 @@ class RaftEngine:
             done(Failure.NO_QUORUM)
         else:
             leader.proposals.propose(payload, done)
+
+    @entry_point
+    def continue_applying(self) -> bool:
+        syncobj = self._shared.syncobj
+        if syncobj.is_paused:
+            self._apply_slice()
+        if not syncobj.is_paused:  # the entry is complete, or a snapshot has replaced it
+            self._applying = None
+            self._shared.runtime.wake()
+        return syncobj.is_paused
 
     @entry_point
     def read_barrier(self, done: BarrierDone) -> None:
@@ -667,9 +681,27 @@ class RaftEngine:
         try:
             result = shared.application.apply(index, payload)
         except Exception as error:  # noqa: BLE001 - it ends the node
-            shared.fatal(str(ApplyError(index, shared.journal.term_at(index), error)))
-        if leader := self._leadership.current:
+            self._cannot_apply(error)
+        if result.__class__ is Applying:
+            self._applying = result
+            shared.syncobj.pause()
+        elif leader := self._leadership.current:
             leader.proposals.on_applied(index, result)
+
+    def _apply_slice(self) -> None:
+        assert self._applying is not None
+        try:
+            result = self._applying.step()
+        except Exception as error:  # noqa: BLE001 - it ends the node
+            self._cannot_apply(error)
+        if result is not None:
+            self._shared.syncobj.resume()
+            if leader := self._leadership.current:
+                leader.proposals.on_applied(self._state_index, result)
+
+    def _cannot_apply(self, error: Exception) -> NoReturn:
+        shared, index = self._shared, self._state_index
+        shared.fatal(str(ApplyError(index, shared.journal.term_at(index), error)))
 
     def _on_state(self, _old: int, new: int) -> None:
         shared, former = self._shared, self._leadership.current

@@ -247,11 +247,22 @@ class Listed(Protocol):
         """The state machine's applied log index at the time this member was added."""
 
 
+@dataclass(frozen=True, slots=True)
+class Applying:
+    """An entry that takes several slices to apply. Later entries wait, but Raft goes on."""
+
+    step: Callable[[], object | None]
+    """Works for one slice. Returns the entry's result, or None if more work is left."""
+
+
 class Application(Protocol):
     """The callbacks from consensus to the state machine. They must not raise on bad user input."""
 
     def apply(self, index: int, payload: bytes) -> object:
-        """Apply a committed entry, once per index and in order. An exception stops the node."""
+        """Apply a committed entry, once per index and in order. An exception stops the node.
+
+        After returning `Applying`, call `Consensus.continue_applying` until that returns False.
+        """
 
     @property
     def has_waiters(self) -> bool:
@@ -393,6 +404,9 @@ class Consensus(LinkListener, Protocol):
     # -- called by the replica
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         """Propose an entry, to be sent in the next tick. Leader only; `done` is called once."""
+
+    def continue_applying(self) -> bool:
+        """Work on the entry that is `Applying` for one slice, and return whether more is left."""
 
     @property
     def term(self) -> int:

@@ -297,7 +297,8 @@ class Authorizer:
         self._keys_left -= len(keys) + locks.lock_count(lease_id)
         if self._keys_left < 0 and self._checked_leases:
             raise _forbidden("the leases of other users have too many keys; split the request")
-        if keys and not rights.allows_keys(WRITE, keys):
+        samples = keys and self._leases.samples(lease_id, rights.edges[WRITE])
+        if samples and not rights.allows_keys(WRITE, samples):
             if not only_own:
                 return False
             own = list(filterfalse(self._leases.foreign_keys.get, keys))

@@ -64,7 +64,10 @@ class EtcdPut:
 
 @value
 class EtcdDelete:
-    """Delete a key like `Delete`, or a range like `DeleteRange`, with the same limits."""
+    """Delete a key like `Delete`, or a range like `DeleteRange`.
+
+    From cluster version 6 on, deleted keys do not count as touched entries.
+    """
 
     key: bytes
     range_end: bytes = b""

@@ -135,7 +135,7 @@ class RangeRead:
         if gone:
             self._gone = self._gone or SortedSet()
             self._gone.update(gone)
-        self._seen = HistoryPoint(present if last is None else last)
+        self._seen = last or HistoryPoint(present)
 
     def _rows(self, live: Keyspace, limit: int) -> list[Row]:
         keys = list(islice(live.between(self._start, self._end), limit + 1))

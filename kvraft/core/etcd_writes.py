@@ -52,7 +52,7 @@ def plan_etcd(
         outcomes.append(outcome)
     if not plan.steps:
         return EtcdResult(plan.revision - 1, 0, tuple(outcomes))
-    refused = _refuse_unreadable(plan, version) if reads_history else None
+    refused = refuse_unreadable(plan, written_bytes(plan, version)) if reads_history else None
     return refused or EtcdResult(plan.revision, len(plan.steps), tuple(outcomes))
 
 
@@ -88,9 +88,13 @@ def _delete(plan: Plan, command: EtcdDelete) -> int | Refused:
     return 0 if old is None else plan.delete(command.key, old) or 1
 
 
-def _refuse_unreadable(plan: Plan, version: int) -> Refused | None:
-    """Return an error if the history could drop the plan's events before the reply is built."""
-    size = sum([event_bytes(key, new, old, version) for key, new, old, _ in plan.steps])
+def written_bytes(plan: Plan, version: int) -> int:
+    """Return the size that a plan's steps will have in the history."""
+    return sum([event_bytes(key, new, old, version) for key, new, old, _ in plan.steps])
+
+
+def refuse_unreadable(plan: Plan, size: int) -> Refused | None:
+    """Return an error if the history could drop events of this size before the reply is built."""
     limit = plan.limits.history_bytes
     if size <= limit // 2:
         return None

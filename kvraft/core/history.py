@@ -13,6 +13,7 @@ from kvraft.core.limits import (
     HISTORY_CHUNK_BYTES,
     HISTORY_CHUNK_EVENTS,
     HISTORY_EXTEND_EVENTS,
+    LARGE_EVENTS,
     ApplyLimits,
 )
 from kvraft.core.versions import LONG_HISTORY_SINCE
@@ -104,6 +105,9 @@ class Chunk:
 
     def __len__(self) -> int:
         return len(self.keys)
+
+    def is_full(self) -> bool:
+        return self.size_bytes >= HISTORY_CHUNK_BYTES or len(self.keys) >= HISTORY_CHUNK_EVENTS
 
     def append(self, revision: RevisionFields, event: EventFields, count: int, total: int) -> int:
         """Append one event after `total` bytes, and return its estimated memory use."""
@@ -237,7 +241,8 @@ class Revision(NamedTuple):
 
     revision: int
     time_ms: int
-    events: tuple[Event, ...]
+    events: Sequence[Event]
+    """A tuple, or `LargeEvents`."""
     user: str = ""
     """The user whose command made the changes. Empty for an expiry, or if the user is unknown."""
     unix_ms: int = 0
@@ -340,6 +345,30 @@ class History:
             self._new_value_bytes += sum([len(new[0]) for _, new, _, _ in events if new])
         self._appended += count
 
+    def append_in_steps(
+        self, revision: Revision, pieces: Iterable[Sequence[Event]]
+    ) -> Iterator[None]:
+        """Append a large revision, and yield after each piece. Only the last step has an effect."""
+        chunks: list[Chunk] = []
+        total, end = self._total, self._end
+        for piece in pieces:
+            if not chunks or chunks[-1].is_full():
+                chunks.append(Chunk(end))
+            total += chunks[-1].extend(revision, piece, self._count + 1, total)
+            end += len(piece)
+            yield
+        self._chunks += chunks
+        self._count, self._total, self._end = self._count + 1, total, end
+        if revision.unix_ms or revision.user:
+            self.attributed = revision.revision
+
+    def skip(self, revision: int) -> None:
+        """Drop all events, because the newest revision alone is too large to be kept."""
+        self.discarded += self._chunks
+        self._chunks, self._first = [], self._end
+        self._dropped_count, self._dropped_bytes = self._count, self._total
+        self.compacted_revision, self.is_short = revision, True
+
     def load(self, revision: RevisionFields, event: EventFields) -> tuple[Chunk, int]:
         """Append one event of a revision from a snapshot, and return its chunk and offset."""
         number, _, user, unix_ms = revision
@@ -360,11 +389,9 @@ class History:
         chunk.records[offset] = record
 
     def _open_chunk(self) -> Chunk:
-        if chunks := self._chunks:
-            last = chunks[-1]
-            if last.size_bytes < HISTORY_CHUNK_BYTES and len(last.keys) < HISTORY_CHUNK_EVENTS:
-                return last
-        chunks.append(Chunk(self._end))
+        chunks = self._chunks
+        if not chunks or chunks[-1].is_full():
+            chunks.append(Chunk(self._end))
         return chunks[-1]
 
     # -- compaction
@@ -467,10 +494,11 @@ class History:
 
     def since(
         self, moment: HistoryPoint, count: int, keys: tuple[bytes, bytes | None] | None = None
-    ) -> tuple[Iterator[Replacement], int | None]:
-        """Return the events after a retained moment: `count` events, and the rest of a revision.
+    ) -> tuple[Iterator[Replacement], HistoryPoint | None]:
+        """Return the events after a retained moment: `count` events, and the rest of a revision
+        unless that is large.
 
-        Also return the revision of the last of these events, or None if at most `count` are left.
+        Also return the moment after these events, or None if at most `count` are left.
         With `keys`, most events outside that range are left out, and only each key's own events
         stay in order.
         """
@@ -478,8 +506,11 @@ class History:
         end, last = self._end, None
         if first + count < end:
             chunk = self._chunks[self._index_of(first + count - 1)]
-            last = chunk.revisions[first + count - 1 - chunk.first]
-            end = self._position_behind(last)
+            revision = chunk.revisions[first + count - 1 - chunk.first]
+            end, last = self._position_behind(revision), HistoryPoint(revision)
+            if end - first > count + LARGE_EVENTS:
+                end = first + count
+                last = HistoryPoint(revision - 1, end - self._position_behind(revision - 1))
         chunks = self._chunks[max(0, self._index_of(first)) : self._index_of(end - 1) + 1]
         pieces = [it.replacements(max(0, first - it.first), end - it.first, keys) for it in chunks]
         return chain.from_iterable(pieces), last

@@ -6,7 +6,9 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from kvraft.core.history import Chunk, History, Revision
+from kvraft.core.history import Chunk, Event, History, Revision
+from kvraft.core.large_events import LargeEvents, Part
+from kvraft.core.limits import LARGE_EVENTS
 
 SEARCHED_EVENTS: Final = 16_384
 """Number of events after which a search stops at the next complete revision (about 2 ms)."""
@@ -51,17 +53,28 @@ def scan(history: History, start: bytes, end: bytes | None, after: int, newest: 
 def _matching(
     chunks: list[Chunk], start: bytes, end: bytes | None, after: int, through: int
 ) -> Iterator[Revision]:
-    def places() -> Iterator[tuple[int, Chunk, int]]:
+    def pieces() -> Iterator[tuple[int, Chunk, Sequence[int]]]:
+        """Yield the matching offsets of each revision in each chunk."""
         for chunk in chunks:
-            if found := chunk.offsets_of(start, end):
-                offsets, revisions = sorted(found), chunk.revisions
-                first = bisect_right(offsets, after, key=revisions.__getitem__)
-                last = bisect_right(offsets, through, key=revisions.__getitem__)
-                yield from ((revisions[at], chunk, at) for at in offsets[first:last])
+            found, revisions = chunk.offsets_of(start, end), chunk.revisions
+            if len(found) == len(chunk) and after < revisions[0] == revisions[-1] <= through:
+                yield revisions[0], chunk, range(len(chunk))
+            elif found:
+                offsets, revision_at = sorted(found), revisions.__getitem__
+                first = bisect_right(offsets, after, key=revision_at)
+                last = bisect_right(offsets, through, key=revision_at)
+                for number, same in groupby(offsets[first:last], key=revision_at):
+                    yield number, chunk, list(same)
 
-    for number, group in groupby(places(), key=itemgetter(0)):
-        (_, chunk, at), *others = group
-        events = (chunk.event(at), *[each.event(offset) for _, each, offset in others])
+    for number, group in groupby(pieces(), key=itemgetter(0)):
+        parts = list(group)
+        _, chunk, offsets = parts[0]
+        at = offsets[0]
+        events: Sequence[Event]
+        if len(parts) > 1 and sum([len(offsets) for _, _, offsets in parts]) > LARGE_EVENTS:
+            events = LargeEvents(Part(it.event, offsets, it.records) for _, it, offsets in parts)
+        else:
+            events = tuple([it.event(offset) for _, it, offsets in parts for offset in offsets])
         yield Revision(number, chunk.times[at], events, *chunk.origin(at))
 
 

@@ -1,17 +1,23 @@
 """Commits writes to the keys and their history, subject to invariants, guards and quotas."""
 
 from kvraft.core import concealment
-from kvraft.core.commands import GuardPrefix, SetInvariant
+from kvraft.core.commands import GuardPrefix, Reason, SetInvariant
 from kvraft.core.context import ApplyContext
-from kvraft.core.etcd_commands import EtcdWrite
-from kvraft.core.etcd_writes import plan_etcd
+from kvraft.core.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
+from kvraft.core.etcd_reads import steps
+from kvraft.core.etcd_writes import plan_etcd, refuse_unreadable, written_bytes
 from kvraft.core.guards import Guards, Invariants
-from kvraft.core.history import Event, Revision
+from kvraft.core.history import EVENT_BYTES, Cause, Event, Revision
 from kvraft.core.keyspace import lease_of
+from kvraft.core.large_events import CommandEvents, batches
+from kvraft.core.large_plan import LargePlan
 from kvraft.core.lessor import Lessor
+from kvraft.core.limits import LARGE_STEP_KEYS
 from kvraft.core.quotas import Quotas
-from kvraft.core.results import GuardResult, InvariantResult, Refused, Result
+from kvraft.core.removal import Removal, Steps, Unfinished
+from kvraft.core.results import EtcdResult, GuardResult, InvariantResult, Refused, Result
 from kvraft.core.state import State
+from kvraft.core.versions import LARGE_COMMANDS_SINCE
 from kvraft.core.writes import PLANNERS, KeyMutation, Plan
 
 KeyWrite = KeyMutation | EtcdWrite
@@ -50,13 +56,16 @@ class Keys:
         return plan
 
     def write(self, plan: Plan, mutation: KeyWrite) -> Result:
-        """Execute a mutation. A rejected mutation changes nothing."""
+        """Execute a mutation, or raise `Unfinished`. A rejected mutation changes nothing."""
         result: Result
         if (planner := PLANNERS.get(mutation.__class__)) is not None:  # type: ignore[arg-type]
             result = planner(plan, mutation)
         else:
             result = plan_etcd(plan, mutation, self.history, self._context.version)  # type: ignore[arg-type]
         if isinstance(result, Refused):
+            is_large = result.reason is Reason.TOO_MANY_ENTRIES and isinstance(mutation, EtcdWrite)
+            if is_large and plan.version >= LARGE_COMMANDS_SINCE:
+                result = self._begin_large(LargePlan(plan), mutation)  # type: ignore[arg-type]
             # An outcome query of the node passes the stored error on to the caller.
             blind = self._context.blind
             return concealment.of_blind_write(result, blind) if blind else result
@@ -86,6 +95,10 @@ class Keys:
 
     def _commit(self, plan: Plan) -> None:
         """Apply the prepared changes of a mutation in order, as one revision."""
+        self._store(plan)
+        self.end_revision(plan.revision, plan.steps)
+
+    def _store(self, plan: Plan) -> None:
         keyspace, attachments = self.keyspace, plan.attachments
         for key, record, before, _ in plan.steps:
             if attachments is not None:
@@ -100,7 +113,6 @@ class Keys:
             self._leases.next_id = attachments.next_id
         if self._context.user and self._leases.foreign_keys:
             self._lessor.adopt_keys(plan.steps)
-        self.end_revision(plan.revision, plan.steps)
 
     def end_revision(self, revision: int, events: list[Event]) -> None:
         context = self._context
@@ -110,6 +122,66 @@ class Keys:
                 revision, context.cluster_time_ms, tuple(events), context.user, context.unix_ms
             )
             if self.quotas.by_prefix:
-                self.quotas.account(events)
+                self.quotas.account(self.quotas.growth(events, {}))
             self.history.append(done)
             self.changes.append(done)
+
+    # -- Large commands. `removal` explains their steps.
+
+    def removal(self, cause: Cause) -> Removal:
+        step_keys = min(LARGE_STEP_KEYS, self._context.limits.touched_entries)
+        return Removal(self.keyspace, self._leases, cause, step_keys)
+
+    def _begin_large(self, plan: LargePlan, command: EtcdWrite) -> Refused:
+        """Raise `Unfinished`, unless the command is rejected for another reason than its size."""
+        result = plan_etcd(plan, command, self.history, plan.version)
+        if isinstance(result, Refused):
+            return result
+        removal = self.removal(plan.cause)
+        raise Unfinished(removal, self._write_large(plan, removal, command, result))
+
+    def _write_large(
+        self, plan: LargePlan, removal: Removal, command: EtcdWrite, planned: EtcdResult
+    ) -> Steps[Result]:
+        yield from removal.collect(plan.deleted_keys(), self.quotas)
+        events = CommandEvents(removal.deleted, plan.steps, plan.order())
+        size = written_bytes(plan, plan.version)
+        ran = [step.operation for step in steps(command, planned)]
+        if any(
+            isinstance(it, EtcdRange) or (not isinstance(it, EtcdTxn) and it.prev_kv) for it in ran
+        ):
+            refused = refuse_unreadable(plan, size + _history_bytes(removal))
+            if refused is not None:
+                return refused
+        refused = self.quotas.refuse_growth(self.quotas.growth(plan.steps, removal.growth))
+        if refused is not None:
+            return refused
+        revision = yield from self.remove_large(removal, events, size)
+        self._store(plan)
+        self.end_large_revision(revision)
+        return EtcdResult(plan.revision, len(events), planned.outcomes)
+
+    def remove_large(
+        self, removal: Removal, events: CommandEvents, put_bytes: int = 0
+    ) -> Steps[Revision]:
+        """Remove the collected keys. Call `end_large_revision` before the next pause."""
+        context, limits = self._context, self._context.limits
+        revision = Revision(
+            context.revision + 1, context.cluster_time_ms, events, context.user, context.unix_ms
+        )
+        yield from removal.remove()
+        size = put_bytes + _history_bytes(removal)
+        if size > limits.history_bytes and len(events) > limits.touched_entries:
+            self.history.skip(revision.revision)
+        else:
+            yield from self.history.append_in_steps(revision, batches(events, removal.step_keys))
+        self.quotas.account(removal.growth)
+        return revision
+
+    def end_large_revision(self, revision: Revision) -> None:
+        self._context.revision = revision.revision
+        self.changes.append(revision)
+
+
+def _history_bytes(removal: Removal) -> int:
+    return removal.deleted.size_bytes + EVENT_BYTES * len(removal.deleted.keys)

@@ -72,6 +72,11 @@ class Table(Generic[K, V]):
         keys: Iterator[K] = self._keys.irange(start, end, inclusive=(True, False))
         return keys
 
+    def ranked(self, low: int, high: int) -> Iterator[K]:
+        """Iterate over the keys at the positions low <= position < high, like `between`."""
+        keys: Iterator[K] = self._keys.islice(low, high)
+        return keys
+
     def count(self, start: K, end: K | None) -> int:
         """Count the keys with start <= key < end, in O(log n)."""
         low: int = self._keys.bisect_left(start)
@@ -196,6 +201,11 @@ def lease_of(record: Record | None) -> int:
     return 0 if record is None else record[4]
 
 
+def size_of(keys: list[bytes], records: list[Record]) -> int:
+    """Return the total size of some keys and their values."""
+    return sum(map(len, keys)) + sum([len(record[0]) for record in records])
+
+
 class Keyspace(Table[bytes, Record]):
     __slots__ = ("size_bytes",)
 
@@ -220,8 +230,19 @@ class Keyspace(Table[bytes, Record]):
         self.size_bytes -= len(key) + len(record[0])
         return record
 
+    def remove_all(self, keys: list[bytes]) -> list[Record]:
+        """Remove existing keys faster than `remove` does, and return their records."""
+        records, unlist = list(map(self._records.pop, keys)), self._keys.remove
+        for key in keys:
+            unlist(key)
+        for view in self._views:
+            for key, record in zip(keys, records, strict=True):
+                view.remember_removed(key, record)
+        self.size_bytes -= size_of(keys, records)
+        return records
+
     def entry(self, key: bytes) -> KeyValue | None:
-        record = self._records.get(key)
+        record = self.get(key)
         return None if record is None else KeyValue(key, *record)
 
     def page(
@@ -233,9 +254,10 @@ class Keyspace(Table[bytes, Record]):
         """
         assert limit >= 1, limit
         entries: list[KeyValue] = []
-        size = 0
+        size, get = 0, self.get
         for key in self.between(start, end):
-            record = self._records[key]
+            record = get(key)
+            assert record is not None
             value = b"" if keys_only else record[0]
             size += len(key) + len(value)
             if entries and (len(entries) == limit or size > max_bytes):

@@ -7,15 +7,17 @@ The expiry queue holds exactly one item per live lease, so leases expire in the 
 node, whether the node built its state from the log or from a snapshot.
 """
 
-from collections.abc import Collection, Iterator
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
 from kvraft.core.commands import Reason
 from kvraft.core.keyspace import Owners, Table
-from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, ApplyLimits
+from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, SORTED_LEASE_KEYS, ApplyLimits
 from kvraft.core.results import Refused
+from kvraft.core.versions import LARGE_COMMANDS_SINCE
 
 
 class Lease(NamedTuple):
@@ -89,7 +91,7 @@ class Leases:
         """
         self.granted_count = 0
         self.next_id = next_id
-        self._attached: dict[int, set[bytes]] = {}
+        self._attached: dict[int, set[bytes] | SortedList] = {}
         # Each item packs (deadline, id) into one int, which needs a third of a tuple's memory.
         self._due = SortedList()
         self._ttls = SortedDict()  # ttl_ms -> number of leases
@@ -121,6 +123,24 @@ class Leases:
     def granted(self, lease_id: int) -> bool:
         """Return whether a lease exists and is not implicit."""
         return lease_id in self and not self.is_implicit(lease_id)
+
+    def owner_of(self, lease_id: int) -> int:
+        """Return the user ID of a lease's owner, or 0 if it has none."""
+        return self.owners.user_of(lease_id)
+
+    def count_of(self, user_id: int) -> int:
+        """Return the number of a user's leases."""
+        return len(self.owners.leases_of(user_id))
+
+    def in_order(self, lease_id: int) -> Iterable[bytes]:
+        """Return the sorted keys of a live lease, without copying those of a large lease."""
+        keys = self.attached(lease_id)
+        return keys if isinstance(keys, SortedList) else sorted(keys)
+
+    def samples(self, lease_id: int, edges: Sequence[bytes]) -> Collection[bytes]:
+        """Return enough keys of a live lease to check rights that change only at `edges`."""
+        keys = self.attached(lease_id)
+        return samples_of(keys, edges) if isinstance(keys, SortedList) else keys
 
     def keys_of(self, lease_id: int) -> list[bytes]:
         """Return the sorted keys of a live lease."""
@@ -212,7 +232,10 @@ class Leases:
 
     def attach(self, lease_id: int, key: bytes) -> None:
         assert not self.is_implicit(lease_id), lease_id
-        self._attached.setdefault(lease_id, set()).add(key)
+        keys = self._attached.setdefault(lease_id, set())
+        keys.add(key)
+        if len(keys) > SORTED_LEASE_KEYS and isinstance(keys, set):
+            self._attached[lease_id] = SortedList(keys)
 
     def detach(self, lease_id: int, key: bytes) -> None:
         """Detach a key from its lease. A lease created only for this key's TTL is removed."""
@@ -264,6 +287,12 @@ class Leases:
         return Refused(Reason.TOO_MANY_LEASES, message)
 
 
+def samples_of(keys: Sequence[bytes], edges: Sequence[bytes]) -> list[bytes]:
+    """Return the first of some sorted keys, and the first from each edge on."""
+    offsets = {0, *(bisect_left(keys, edge) for edge in edges)}
+    return [keys[at] for at in offsets if at < len(keys)]
+
+
 def lease_not_found(lease_id: int) -> Refused:
     return Refused(Reason.LEASE_NOT_FOUND, f"lease {lease_id} does not exist")
 
@@ -288,11 +317,11 @@ def refuse_ttl(ttl_ms: int, limits: ApplyLimits, *, is_etcd: bool = False) -> Re
 class Attachments:
     """The lease changes that a mutation will make if it succeeds."""
 
-    __slots__ = ("_ended", "_leases", "_limits", "_moved", "begun", "next_id")
+    __slots__ = ("_ended", "_leases", "_limits", "_moved", "_version", "begun", "next_id")
 
-    def __init__(self, leases: Leases, limits: ApplyLimits) -> None:
+    def __init__(self, leases: Leases, limits: ApplyLimits, version: int) -> None:
         self._leases = leases
-        self._limits = limits
+        self._limits, self._version = limits, version
         self._moved: dict[int, int] = {}  # lease ID -> change in its number of keys
         self._ended: set[int] = set()  # per-key TTL leases that the mutation removes
         self.begun: dict[int, int] = {}
@@ -353,7 +382,9 @@ class Attachments:
             return lease_is_implicit(lease_id)
         count = self._leases.key_count(lease_id) + self._moved.get(lease_id, 0)
         limit = self._limits.keys_per_lease
-        if count < limit:
+        if count < limit or (
+            self._version >= LARGE_COMMANDS_SINCE and self._leases.live(lease_id).is_etcd
+        ):
             return None
         message = f"lease {lease_id} has {count} keys, the limit keys_per_lease is {limit}"
         return Refused(Reason.LEASE_FULL, message)

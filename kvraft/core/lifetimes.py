@@ -1,19 +1,23 @@
 """Renews and ends leases and lock requests, which can end each other.
 
 When a lease expires or is revoked, its keys are deleted, its lock requests are removed and its
-locks pass to the next waiters. All of this happens in one revision.
+locks pass to the next waiters. All of this happens in one revision. Ending a large lease raises
+`Unfinished`.
 """
 
 from collections.abc import Collection
+from functools import partial
 from itertools import islice
 
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Release, RenewLeases
 from kvraft.core.context import ApplyContext
 from kvraft.core.history import Cause, Event
 from kvraft.core.keys import Keys
+from kvraft.core.large_events import CommandEvents
 from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import PLACE_ENTRIES
 from kvraft.core.lock_queues import LockQueues
+from kvraft.core.removal import Removal, Steps, Unfinished
 from kvraft.core.results import (
     SKIPPED,
     Ending,
@@ -24,6 +28,7 @@ from kvraft.core.results import (
     RevokeResult,
 )
 from kvraft.core.state import State
+from kvraft.core.versions import LARGE_COMMANDS_SINCE
 
 
 class Lifetimes:
@@ -51,7 +56,11 @@ class Lifetimes:
     def revoke(self, command: LeaseRevoke) -> RevokeResult | Refused:
         if command.lease_id not in self._leases:
             return lease_not_found(command.lease_id)
-        return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
+        try:
+            return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
+        except Unfinished as rest:
+            rest.then(partial(RevokeResult, command.lease_id))
+            raise
 
     def release(self, command: Release) -> ReleaseResult | Refused:
         request_id = self._requests.released_by(command)
@@ -63,7 +72,13 @@ class Lifetimes:
             )
         if command.unless_confirmed and self._requests.live(request_id).attach_deadline_ms is None:
             return ReleaseResult(False)
-        self._end_request(request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
+        try:
+            self._end_request(
+                request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease
+            )
+        except Unfinished as rest:
+            rest.then(lambda _: ReleaseResult(True))
+            raise
         return ReleaseResult(True)
 
     def expire(self) -> None:
@@ -82,6 +97,14 @@ class Lifetimes:
         self._locks.ending_leases.update(leases)
         self._locks.ending_requests = frozenset(requests)
         self._locks.resume_grants()
+        try:
+            self._expire(leases, requests)
+        except Unfinished as rest:  # a large lease expires alone, as it exceeds the work limit
+            rest.then(lambda _: self._end_expiry())
+            raise
+        self._end_expiry()
+
+    def _expire(self, leases: list[int], requests: list[int]) -> None:
         for lease_id in leases:
             self._end_lease(lease_id, Cause.EXPIRED)
         for request_id in requests:
@@ -90,6 +113,8 @@ class Lifetimes:
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
                 self._end_request(request_id, ending, Cause.EXPIRED)
+
+    def _end_expiry(self) -> None:
         self._locks.ending_leases, self._locks.ending_requests = set(), frozenset()
 
     def _due(self) -> tuple[list[int], list[int]]:
@@ -119,9 +144,8 @@ class Lifetimes:
 
     def _end_lease(self, lease_id: int, cause: Cause) -> int:
         """Remove a lease with its keys and lock requests in one revision; return the key count."""
-        ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
-        for request_id in self._requests.of_lease(lease_id):
-            self._locks.leave(request_id, ending)
+        self._pause_if_large(lease_id, cause)
+        self._leave_locks(lease_id, cause)
         is_etcd = self._leases.live(lease_id).is_etcd
         keys = self._leases.end(lease_id)
         remove = self._keys.keyspace.remove
@@ -134,6 +158,35 @@ class Lifetimes:
             self._keys.end_revision(self._context.revision + 1, events)
         return len(keys)
 
+    def _leave_locks(self, lease_id: int, cause: Cause) -> None:
+        ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
+        for request_id in self._requests.of_lease(lease_id):
+            self._locks.leave(request_id, ending)
+
+    def _pause_if_large(
+        self, lease_id: int, cause: Cause, first: tuple[int, Ending] | None = None
+    ) -> None:
+        """Raise `Unfinished` to end a large lease. `first` is a lock request to end before it."""
+        is_large = self._leases.key_count(lease_id) > self._context.limits.touched_entries
+        if is_large and self._context.version >= LARGE_COMMANDS_SINCE:
+            removal = self._keys.removal(cause)
+            raise Unfinished(removal, self._end_large_lease(lease_id, removal, first))
+
+    def _end_large_lease(
+        self, lease_id: int, removal: Removal, first: tuple[int, Ending] | None
+    ) -> Steps[int]:
+        deleted = removal.deleted
+        yield from removal.collect(self._leases.in_order(lease_id), self._keys.quotas)
+        events = CommandEvents(deleted, (), [range(len(deleted.keys))])
+        revision = yield from self._keys.remove_large(removal, events)
+        if first is not None:
+            self._locks.leave(*first)
+        self._leave_locks(lease_id, deleted.cause)
+        self._leases.end(lease_id)
+        self._locks.settle()
+        self._keys.end_large_revision(revision)
+        return len(events)
+
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
@@ -142,9 +195,11 @@ class Lifetimes:
         """
         record = self._requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
-        self._locks.leave(request_id, ending)
         if with_lease or unused:
+            self._pause_if_large(record.lease_id, cause, (request_id, ending))
+            self._locks.leave(request_id, ending)
             self._end_lease(record.lease_id, cause)
             return
+        self._locks.leave(request_id, ending)
         self._locks.settle()
         self._context.revision += 1

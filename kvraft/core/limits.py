@@ -30,7 +30,8 @@ class ApplyLimits:
 
     touched_entries: int = 10_000
     """Maximum number of keys that one command may write, delete or scan. The default keeps the time
-    to apply a command under 50 ms.
+    to apply a command under 50 ms. From cluster version 6 on, the deletes of etcd's API have no
+    limit, and those above this number are applied in steps.
     """
     expiries_per_entry: int = 1_000
     """Maximum number of leases that expire when one log entry is applied. Other expired leases wait
@@ -46,7 +47,9 @@ class ApplyLimits:
     From cluster version 6 on, the default is the largest allowed value.
     """
     keys_per_lease: int = 10_000
-    """Maximum number of keys attached to one lease. This bounds the work of revoking a lease."""
+    """Maximum number of keys attached to one lease. From cluster version 6 on, the leases of etcd's
+    API have no limit.
+    """
     ttl_min_ms: int = 1_000
     """Minimum TTL of a lease. A lease with a shorter TTL could expire during an election."""
     ttl_max_ms: int = 24 * 3_600_000
@@ -319,6 +322,13 @@ PAGE_READ_KEYS = 256
 """Number of keys that one step of a `PageRead` adds to its page (under 1 ms)."""
 RANGE_READ_EVENTS = 5_000
 """Number of events that one step of a `RangeRead` examines (1 to 2 ms)."""
+
+LARGE_STEP_KEYS = 512
+"""Number of keys that one step of a large command handles (about 1 ms)."""
+LARGE_EVENTS = 16_384
+"""Number of events above which a revision in the history is not read in one step."""
+SORTED_LEASE_KEYS = 10_000
+"""A lease with more keys keeps them sorted, because sorting them would take too long."""
 
 JSON_DEPTH = 64
 """Maximum nesting depth of a JSON value. Conditions and actions treat a deeper value as invalid."""

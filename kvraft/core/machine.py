@@ -4,7 +4,7 @@ It performs no I/O, and takes the time from each entry's timestamp. For each ent
 cluster time, removes old records and expires leases and lock requests. It then executes the
 commands in order: it checks the caller's rights, looks up the request ID, evaluates the condition,
 applies the mutation and stores the result. A user error is returned as `Refused`; an exception is a
-bug and stops the node.
+bug and stops the node. A command that deletes many keys is applied in steps: see `removal`.
 
 The work is divided among parts, each of which calls only parts listed above it. They share the
 revision, the time, the limits and the caller through an `ApplyContext`.
@@ -19,7 +19,8 @@ revision, the time, the limits and the caller through an `ApplyContext`.
 | `AccessControl` | users, roles, logins and the audit records |
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from math import inf
 from operator import itemgetter
@@ -56,6 +57,7 @@ from kvraft.core.commands import (
     Release,
     RenewLeases,
     Request,
+    RequestId,
     Resolve,
     SessionClose,
     SessionOpen,
@@ -88,6 +90,7 @@ from kvraft.core.limits import (
 from kvraft.core.lock_queues import LockQueues
 from kvraft.core.locks import LockChange, LockRequest, blockers, describe_lock, list_locks
 from kvraft.core.quotas import LeaseQuota, Quota
+from kvraft.core.removal import Steps, Unfinished
 from kvraft.core.results import (
     AcquireResult,
     EtcdResult,
@@ -120,6 +123,16 @@ from kvraft.core.writes import unmet
 _OFF, _ON = Mode.OFF, Mode.ON
 
 
+class Paused(Exception):  # noqa: N818 - no error
+    """Raised by `StateMachine.apply` at a large command, if the machine `may_pause`."""
+
+    def __init__(self, steps: Steps[list[Result]]) -> None:
+        self.steps = steps
+        """The rest of the entry. Between two steps, queries see the state before the large command,
+        which includes the `changes` so far. No entry may be applied, and no snapshot may begin.
+        """
+
+
 class StateMachine:
     """The replicated key-value store. Only applying a committed log entry modifies it.
 
@@ -144,6 +157,8 @@ class StateMachine:
         self._lifetimes = Lifetimes(context, state, self._keys, self._locks)
         self._control = AccessControl(context, state, self._keys)
         self._tables = state.tables()
+        self.may_pause = False
+        """Whether `apply` leaves the steps of a large command to its caller."""
         self.revisions: list[int] = []
         """The store's revision after each command of the last entry."""
         self.changes: list[Revision] = []
@@ -188,22 +203,67 @@ class StateMachine:
         Indexes increase but may have gaps, because Raft's internal entries are not passed here.
         """
         assert index > self.index, f"index {index} after {self.index}"
-        self.index = index
+        previous, self.index = self.index, index
         context, keys, locks, access = self._context, self._keys, self._locks, self.access
         stamp_ms = entry.stamp_ms
         if stamp_ms is not None and stamp_ms > context.cluster_time_ms:
             context.cluster_time_ms = stamp_ms
         context.unix_ms = entry.unix_ms if context.version >= ACCESS_SINCE else 0
-        begun_at, rights = context.revision, access.revision + access.logins.removals
+        begun = context.revision, access.revision + access.logins.removals
         self.changes = keys.changes = []
         self.lock_changes = locks.changes = []
         self.audit = self._control.audit = []
-        self._expire(len(entry.commands))
         results: list[Result] = []
-        self.revisions = revisions = []
-        has_callers = False
+        self.revisions = []
         try:
-            for command in entry.commands:
+            self._expire(len(entry.commands))
+            self._run(entry, results, begun)
+        except Unfinished as rest:
+            index, self.index = self.index, previous
+            steps = self._resume(rest.with_traceback(None), index, entry, results, begun)
+        else:
+            return results
+        next(steps)
+        if self.may_pause:
+            raise Paused(steps)
+        for _ in steps:
+            pass
+        return results
+
+    def _resume(
+        self,
+        rest: Unfinished,
+        index: int,
+        entry: Entry,
+        results: list[Result],
+        begun: tuple[int, int],
+    ) -> Steps[list[Result]]:
+        """Finish a large command and its entry. In each pause, queries use the earlier state."""
+        previous, live = self.index, (self._keyspace, self._leases)
+        while True:
+            self.index = previous
+            self._keyspace, self._leases = rest.removal.earlier_keys, rest.removal.earlier_leases
+            yield
+            result = yield from rest.steps
+            self.index, (self._keyspace, self._leases) = index, live
+            self._forget_caller()
+            if result is not None:  # an expiry has no result
+                results.append(result)
+                self.revisions.append(self.revision)
+            try:
+                self._run(entry, results, begun)
+            except Unfinished as again:
+                rest = again.with_traceback(None)
+            else:
+                return results
+
+    def _run(self, entry: Entry, results: list[Result], begun: tuple[int, int]) -> None:
+        """Execute the commands that have no result yet, and end the entry."""
+        context, keys, locks, access = self._context, self._keys, self._locks, self.access
+        revisions, (begun_at, rights) = self.revisions, begun
+        has_callers = bool(results)
+        try:
+            for command in entry.commands[len(results) :]:
                 if access.mode is _OFF and isinstance(command, Request):  # the hot path
                     results.append(self._request(command))
                 elif isinstance(command, As):
@@ -231,7 +291,6 @@ class StateMachine:
             self._enter_version(self._next_version)
         self._history.trim(context.cluster_time_ms, context.limits, context.version)
         self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
-        return results
 
     def _expire(self, commands: int) -> None:
         """Remove a bounded amount of what has expired, before an entry's commands are executed."""
@@ -330,27 +389,27 @@ class StateMachine:
         denial = check.denial(wrapper)
         rights = check.rights if check.session_owner else None
         context.caller = wrapper.caller
-        try:
-            if denial is None:
-                for owners, item_id, owner in check.claims:
-                    owners.put(item_id, owner)
-            elif self._control.enforce(denial, command, len(self.revisions)):
-                return denial.refused
-            if rights is not None:
-                context.user, context.user_id = rights.user, rights.user_id
-                if check.is_blind and self.access.mode is _ON:
-                    context.blind = rights
-            result = (
-                self._request(command)
-                if isinstance(command, Request)
-                else self._bare(command, rights)
-            )
-            if context.blind is not None:
-                return concealment.of_blind_write(result, context.blind)
-            return result
-        finally:
-            context.caller, context.user, context.blind = ANONYMOUS, "", None
-            context.user_id = 0
+        if denial is None:
+            for owners, item_id, owner in check.claims:
+                owners.put(item_id, owner)
+        elif self._control.enforce(denial, command, len(self.revisions)):
+            self._forget_caller()
+            return denial.refused
+        if rights is not None:
+            context.user, context.user_id = rights.user, rights.user_id
+            if check.is_blind and self.access.mode is _ON:
+                context.blind = rights
+        result = (
+            self._request(command) if isinstance(command, Request) else self._bare(command, rights)
+        )
+        if context.blind is not None:
+            result = concealment.of_blind_write(result, context.blind)
+        self._forget_caller()  # a large command keeps its caller until its last step
+        return result
+
+    def _forget_caller(self) -> None:
+        context = self._context
+        context.caller, context.user, context.user_id, context.blind = ANONYMOUS, "", 0, None
 
     def _bare(self, command: BareCommand, rights: Rights | None) -> Result:
         """Execute a wrapped command that is not a `Request`."""
@@ -371,17 +430,24 @@ class StateMachine:
         known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
         if known is not None:
             return known
-        result = self._decide(command)
+        try:
+            return self._record(identity, digest, self._decide(command))
+        except Unfinished as rest:
+            rest.then(partial(self._record, identity, digest))
+            raise
+
+    def _record(self, identity: RequestId, digest: bytes, result: Result) -> Result:
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:
             return result  # this error is not stored, so that a retry can succeed
+        context = self._context
         self._deduplication.record(
             identity,
             digest,
             result,
             revision=context.revision,
-            now_ms=now_ms,
-            limits=limits,
-            user_id=user_id,
+            now_ms=context.cluster_time_ms,
+            limits=context.limits,
+            user_id=context.user_id,
         )
         return result
 
@@ -482,7 +548,7 @@ class StateMachine:
 
     def lease_owner(self, lease_id: int) -> int:
         """Return the `user_id` of a lease's owner, or 0 if it has none."""
-        return self._leases.owners.user_of(lease_id)
+        return self._leases.owner_of(lease_id)
 
     def lease_user(self, lease_id: int) -> Owner | None:
         """Return the owner of a lease, or None if the lease has none or does not exist."""
@@ -497,9 +563,9 @@ class StateMachine:
 
     def lease_quotas(self) -> list[LeaseQuota]:
         """Return the users' lease quotas with their use, sorted by user."""
-        access, leases_of = self.access, self._leases.owners.leases_of
+        access, count_of = self.access, self._leases.count_of
         return sorted(
-            LeaseQuota(access.owner(user_id).name, limit, len(leases_of(user_id)))
+            LeaseQuota(access.owner(user_id).name, limit, count_of(user_id))
             for user_id, limit in access.lease_quotas.items()
         )
 
@@ -658,12 +724,12 @@ class StateMachine:
         """The wall-clock time of the oldest event in the history, or 0 if it has none."""
         return oldest_unix_ms(self._history)
 
-    def changed_keys(self, revision: int, count: int) -> tuple[Iterator[bytes], int]:
-        """Return the keys of about `count` events after a retained revision, and the revision up to
-        which they are complete.
-        """
-        events, last = self._history.since(HistoryPoint(revision), count)
-        return map(itemgetter(0), events), self.revision if last is None else last
+    def changed_keys(
+        self, moment: HistoryPoint, count: int
+    ) -> tuple[Iterator[bytes], HistoryPoint]:
+        """Return the keys of about `count` events after a retained moment, and the next moment."""
+        events, last = self._history.since(moment, count)
+        return map(itemgetter(0), events), last or HistoryPoint(self.revision)
 
     # -- reading for etcd's API
 
@@ -683,6 +749,7 @@ class StateMachine:
         This works at every cluster version. Read the ranges as after a command.
         """
         plan = self._keys.plan()
+        plan.keyspace = self._keyspace  # the earlier keys, during a large command
         result = plan_etcd(plan, txn, self._history, self.version)
         assert not plan.steps, "the transaction is read-only"
         return result
@@ -703,8 +770,11 @@ class StateMachine:
         """
         return read.read(self._history, self._keyspace, self.revision, limit)
 
-    def previous(self, step: Step) -> list[Row] | None:
-        """Return the records that a put replaced or a delete removed, in key order.
+    def previous(
+        self, step: Step, first: int = 0, limit: int = RANGE_READ_KEYS
+    ) -> list[Row] | None:
+        """Return the records that a put replaced or a delete removed, in key order: at most `limit`
+        of them, after the `first` ones.
 
         Return None if the history has dropped them. The state must have applied the command.
         """
@@ -712,8 +782,10 @@ class StateMachine:
             return []
         if step.moment.revision < self.compacted_revision:
             return None
-        events, _ = self._history.since(step.moment, step.outcome)
-        return [(key, old) for key, old, _ in islice(events, step.outcome) if old is not None]
+        revision, earlier = step.moment
+        count = min(step.outcome - first, limit)
+        events, _ = self._history.since(HistoryPoint(revision, earlier + first), count)
+        return [(key, old) for key, old, _ in islice(events, count) if old is not None]
 
     # -- leases
 
@@ -735,6 +807,10 @@ class StateMachine:
             return None
         keys = tuple(self._leases.keys_of(lease_id))
         return self._describe(lease_id, keys)
+
+    def lease_samples(self, lease_id: int, edges: Sequence[bytes]) -> Collection[bytes]:
+        """Return enough keys of a lease to check rights that change only at `edges`."""
+        return self._leases.samples(lease_id, edges) if self.has_lease(lease_id) else ()
 
     def list_leases(self, after: int, limit: int) -> tuple[list[LeaseDescription], bool]:
         """Return a page of the leases with IDs above `after`, and whether more leases follow."""
@@ -824,6 +900,7 @@ class StateMachine:
 
     def freeze(self) -> FrozenState:
         """Return a point-in-time view of the state without copying. The caller must release it."""
+        assert self._keyspace is self._keys.keyspace, "a large command is in progress"
         return FrozenState(self._state())
 
     def successor(self, *, index: int, leap: int) -> Self:

@@ -35,6 +35,10 @@ class LeaseQuota(NamedTuple):
     used: int
 
 
+Growth = dict[bytes, tuple[int, int, int]]
+"""The prefixes of quotas, each with its change in keys, in bytes, and in counted bytes."""
+
+
 class Quotas:
     __slots__ = ("_lengths", "by_prefix", "counting")
 
@@ -83,11 +87,15 @@ class Quotas:
                 del self.counting[0]
 
     def refuse(self, events: Sequence[Event]) -> Refused | None:
-        """Return an error if the events would raise a use above its limit.
+        """Return an error if the events would raise a use above its limit."""
+        return self.refuse_growth(self.growth(events, {}))
+
+    def refuse_growth(self, growth: Growth) -> Refused | None:
+        """Return an error if a use would rise above its limit.
 
         The message omits the present use, which depends on keys that the caller may not read.
         """
-        for prefix, (keys, size, _) in self._growth(events).items():
+        for prefix, (keys, size, _) in growth.items():
             limit, used_keys, used_bytes, _ = self.by_prefix[prefix]
             if keys > 0 and limit.max_keys is not None and used_keys + keys > limit.max_keys:
                 return _exceeded(prefix, limit.max_keys, "key")
@@ -95,15 +103,14 @@ class Quotas:
                 return _exceeded(prefix, limit.max_bytes, "byte")
         return None
 
-    def account(self, events: Sequence[Event]) -> None:
-        """Update the use after the events were applied."""
-        for prefix, (keys, _, counted) in self._growth(events).items():
+    def account(self, growth: Growth) -> None:
+        """Update the use after a change was applied."""
+        for prefix, (keys, _, counted) in growth.items():
             limit, used_keys, used_bytes, start = self.by_prefix[prefix]
             self.by_prefix[prefix] = Quota(limit, used_keys + keys, used_bytes + counted, start)
 
-    def _growth(self, events: Sequence[Event]) -> dict[bytes, tuple[int, int, int]]:
-        """Return each affected prefix with its change in keys, in bytes, and in counted bytes."""
-        growth: dict[bytes, tuple[int, int, int]] = {}
+    def growth(self, events: Iterable[Event], growth: Growth) -> Growth:
+        """Add the effect of events to `growth`, and return it."""
         for key, record, before, _ in events:
             added = (record is not None) - (before is not None)
             grown = added * len(key) + (0 if record is None else len(record[0]))

@@ -247,7 +247,7 @@ class Plan:
 
     def _attachments(self) -> Attachments:
         if self.attachments is None:
-            self.attachments = Attachments(self.leases, self.limits)
+            self.attachments = Attachments(self.leases, self.limits, self.version)
         return self.attachments
 
     def _add(self, key: bytes, record: Record | None, old: Record | None) -> Refused | None:
@@ -261,21 +261,24 @@ class Plan:
 
     def delete(self, key: bytes, old: Record) -> Refused | None:
         """Plan to delete a key whose current record is `old`; return an error or None."""
-        if self.guards is not None:
-            refused = self.guards.refuse(key, self.held)
-            if refused is not None:
-                return refused
-        if self.invariants.count:
-            refused = self.invariants.refuse_delete(key)
-            if refused is not None:
-                return refused
+        refused = self.refuse_delete(key)
+        if refused is not None:
+            return refused
         if lease_of(old):
             self._attachments().detach(lease_of(old))
         return self._add(key, None, old)
 
+    def refuse_delete(self, key: bytes) -> Refused | None:
+        """Return an error if a guard or an invariant protects a key."""
+        if self.guards is not None:
+            refused = self.guards.refuse(key, self.held)
+            if refused is not None:
+                return refused
+        return self.invariants.refuse_delete(key) if self.invariants.count else None
+
     def delete_range(self, start: bytes, end: bytes | None) -> int | Refused:
         """Plan to delete the keys with start <= key < end; return their number or an error."""
-        refused = self._refuse_range(start, end)
+        refused = self._touch_range(start, end) or self.refuse_delete_range(start, end)
         if refused is not None:
             return refused
         keys = list(self.keyspace.between(start, end))
@@ -290,7 +293,7 @@ class Plan:
         self.steps += removed
         return len(keys)
 
-    def _refuse_range(self, start: bytes, end: bytes | None) -> Refused | None:
+    def _touch_range(self, start: bytes, end: bytes | None) -> Refused | None:
         count = self.keyspace.count(start, end)
         if self.touched + count > self.limits.touched_entries:
             before = f" after {self.touched} that the transaction touched" if self.touched else ""
@@ -298,6 +301,10 @@ class Plan:
             message = f"the range holds {count} entries{before}, {limit}"
             return Refused(Reason.TOO_MANY_ENTRIES, message)
         self.touched += count
+        return None
+
+    def refuse_delete_range(self, start: bytes, end: bytes | None) -> Refused | None:
+        """Return an error if a guard or an invariant protects a key of a range."""
         if self.guards is not None:
             refused = self.guards.refuse_range(start, end, self.held, self._next_key)
             if refused is not None:

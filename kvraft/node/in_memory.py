@@ -255,6 +255,7 @@ class MemoryNode(Replica):
             limits=LIMITS,
             version="in memory",
         )
+        self.machine.may_pause = False  # this node has no heartbeats to keep up
         self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())

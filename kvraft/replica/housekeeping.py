@@ -53,6 +53,7 @@ class Housekeeping:
         self._watch_memory()
         self._watch_access()
         self._replica.help_lagging_followers(self.memory_limit)
+        self._replica.free_deleted(self.memory_limit)
 
     def _watch_disk(self) -> None:
         free = self._host.free_disk_bytes()

@@ -1,6 +1,6 @@
 """The replica: accepts requests, proposes commands and applies the log, without doing any I/O."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -8,6 +8,7 @@ from typing import Protocol, cast
 
 from kvraft.consensus.interface import (
     Application,
+    Applying,
     Consensus,
     Failure,
     Loading,
@@ -37,15 +38,17 @@ from kvraft.core.commands import (
     members_in,
     version_of,
 )
+from kvraft.core.history import Revision
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
-from kvraft.core.machine import StateMachine
+from kvraft.core.machine import Paused, StateMachine
 from kvraft.core.results import (
     LimitsResult,
     MarkerResult,
     MemberResult,
     NameResult,
     Refused,
+    Result,
     UpgradeResult,
 )
 from kvraft.core.validation import validate
@@ -54,6 +57,7 @@ from kvraft.problems import Code, Problem
 from kvraft.replica.batcher import (
     AppliedBatch,
     Batcher,
+    InFlightEntry,
     goes_first,
     renewed_by,
     will_queue,
@@ -78,6 +82,7 @@ from kvraft.replica.forwarding import (
 from kvraft.replica.growth import growth_warnings, unsafe_growth
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
 from kvraft.replica.keepalives import KeepAlives
+from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderState
 from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
 from kvraft.replica.learners import Learners, not_about
@@ -267,6 +272,7 @@ class Replica:
         self.version = version
         self._named = cluster_name
         self.machine = StateMachine()
+        self.machine.may_pause = True
         self._expiries = Expiries(self.machine.access)
         self._environment = environment
         self._limits = limits or ReplicaLimits()
@@ -317,10 +323,11 @@ class Replica:
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
+        self._large = large = LargeCommands(scheduler, consensus, self.watches)
         self._snapshotting = Job(
             scheduler,
             Priority.BACKGROUND,
-            lambda: self._snapshotter.step(self.machine, should_yield),
+            lambda: not large.is_applying and self._snapshotter.step(self.machine, should_yield),
         )
         self._hashing = Job(scheduler, Priority.BACKGROUND, lambda: self._hashes.step(should_yield))
         self.reports = Reports(consensus, self.name)
@@ -614,6 +621,11 @@ class Replica:
         self.consensus.keep_log(log_room(self._limits, state, memory_limit, free))
         self._throttle.adjust()
 
+    def free_deleted(self, memory_limit: int) -> None:
+        """Free the records of large revisions that were sent, or whose memory is needed."""
+        needed = partial(self.admission.memory.needed_bytes, self.machine, memory_limit)
+        self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
+
     def _update_limits(self) -> None:
         limits, status = self.reports.memory_limits(), self.consensus.status()
         counted = {status.name, *(peer.name for peer in status.peers if not peer.is_learner)}
@@ -634,7 +646,8 @@ class Replica:
         keepalives = self._keepalives
         if keepalives.ready:
             keepalives.flush(now)
-        if self._leading:
+        # Cluster time stands still during a large command, as no keepalive can be applied either.
+        if self._leading and not self._large.is_applying:
             self._leading.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
         if self._readers.waiting:
             self._readers.flush()
@@ -716,16 +729,34 @@ class Replica:
     def has_waiters(self) -> bool:
         return bool(self.watches) or self.locks.is_busy
 
-    def apply(self, index: int, payload: bytes) -> AppliedBatch:
+    def apply(self, index: int, payload: bytes) -> AppliedBatch | Applying:
         self.applied_at = begun = self.now()
         flight = self._batcher.known(payload)
         entry = self._decode(payload) if flight is None else flight.entry
         machine = self.machine
-        results = machine.apply(index, entry)
+        try:
+            results = machine.apply(index, entry)
+        except Paused as paused:
+            self._snapshotter.postpone()  # its view would need a second index of the deleted keys
+            finish = partial(self._end_entry, payload, begun, flight)
+            return self._large.begin(machine, paused.steps, finish)
+        return self._end_entry(payload, begun, flight, results, machine.changes)
+
+    def _end_entry(
+        self,
+        payload: bytes,
+        begun: float,
+        flight: InFlightEntry | None,
+        results: list[Result],
+        changes: Sequence[Revision],
+    ) -> AppliedBatch:
+        """Publish an applied entry. `changes` are those that the watches have not got yet."""
+        machine = self.machine
+        index = machine.index
         self._snapshotter.on_applied(len(payload))
         if machine.rights_changed:
             self._follow_mode()
-        self.watches.feed(machine.changes)
+        self.watches.feed(changes)
         self.locks.feed(machine.commands)
         self.contention.observe(machine.commands, results, machine.lock_changes)
         for result in results:
@@ -750,6 +781,8 @@ class Replica:
         assert isinstance(loading, StateLoading), "adopt() gets the result of begin_load()"
         self._snapshotter.abort()
         self._hashes.abort()
+        self._large.is_applying = False
+        loading.machine().may_pause = self.machine.may_pause
         self.machine = loading.machine()
         assert self.machine.index <= index, "a snapshot holds nothing newer than its index"
         self._follow_mode()

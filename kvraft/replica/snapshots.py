@@ -34,7 +34,7 @@ class Snapshotter:
         self._consensus = consensus
         self._limits = limits
         self._now = now
-        self._log_bytes = 0
+        self._log_bytes = self._covered_bytes = 0
         self._asked: list[_Asker] = []
         self._serving: list[_Asker] = []
         self.deadlines: Deadlines[_Asker] = Deadlines()
@@ -81,6 +81,13 @@ class Snapshotter:
             self._serving = []
         self._log_bytes = 0
 
+    def postpone(self) -> None:
+        """Abort the snapshot in progress, which the next `step` then begins again."""
+        if self._frozen is not None:
+            log_bytes = self._log_bytes + self._covered_bytes
+            self.abort()
+            self._log_bytes = log_bytes
+
     def _ask_again(self, askers: list[_Asker]) -> None:
         self.is_idle = False
         self._asked[:0] = [asker for asker in askers if asker.waits]
@@ -103,7 +110,7 @@ class Snapshotter:
         self._frozen = machine.freeze()
         self._blocks = self._frozen.blocks()
         self._serving, self._asked = self._asked, []
-        self._log_bytes = 0
+        self._covered_bytes, self._log_bytes = self._log_bytes, 0
 
     def _encode(self, should_yield: Callable[[], bool]) -> bool:
         blocks, sink = self._blocks, self._sink

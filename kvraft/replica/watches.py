@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.history import Event, Revision
+from kvraft.core.large_events import CommandEvents, LargeEvents
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
@@ -75,6 +76,12 @@ class WatchSpec:
     def wants(self, event: Event) -> bool:
         return not (self.no_deletes if event.record is None else self.no_puts)
 
+    def wanted(self, events: LargeEvents) -> LargeEvents:
+        """Return the events that `wants` accepts."""
+        if self.no_deletes:
+            events = events.only(puts=True)
+        return events.only(puts=False) if self.no_puts else events
+
     def weight(self) -> int:
         """Return the number of watches as which this one counts, because long keys take memory."""
         return 1 + 2 * (len(self.start) + len(self.end or self.start)) // WATCH_BYTES
@@ -114,11 +121,57 @@ class Chunk:
         self.changes = changes
         self.size = sum(change.size(previous=previous) for change in changes)
 
+    @property
+    def count(self) -> int:
+        return len(self.changes)
+
+    def starting_at(self, first: int) -> Iterator[Change]:
+        return map(self.changes.__getitem__, range(first, len(self.changes)))
+
+
+class EventsDroppedError(Exception):
+    """The node has freed a large revision that a stream had begun to send."""
+
+
+class LargeChunk(Chunk):
+    """A chunk whose events are created on demand. It has no `changes`, and a small `size`."""
+
+    __slots__ = ("_events", "_origin", "_source")
+
+    def __init__(self, revision: Revision, events: LargeEvents) -> None:
+        self.revision, self.changes, self.size = revision.revision, [], EVENT_OVERHEAD_BYTES
+        self._events, self._origin = events, (revision.user, revision.unix_ms)
+        self._source = revision.events
+        """This reference keeps the node from freeing the deleted records."""
+
+    @property
+    def count(self) -> int:
+        return len(self._events)
+
+    def starting_at(self, first: int) -> Iterator[Change]:
+        revision, (user, unix_ms), source = self.revision, self._origin, self._source
+        deleted = source.deleted if isinstance(source, CommandEvents) else None
+        events = self._events.starting_at(first)
+        for _ in range(first, len(self._events)):
+            if deleted is not None and deleted.is_freed:
+                raise EventsDroppedError
+            yield Change(revision, next(events), user, unix_ms)
+
 
 class Topic:
     """A group of watches with the same keys and filters, and their shared buffer of events."""
 
-    __slots__ = ("_chunks", "_first", "keys", "members", "readers", "size_bytes", "spec", "unread")
+    __slots__ = (
+        "_chunks",
+        "_first",
+        "_large_end",
+        "keys",
+        "members",
+        "readers",
+        "size_bytes",
+        "spec",
+        "unread",
+    )
 
     def __init__(self, spec: WatchSpec) -> None:
         self.spec, self.keys = spec, spec.need()
@@ -129,7 +182,7 @@ class Topic:
         """Number of readers that have not read the whole buffer."""
         self.size_bytes = 0
         self._chunks: list[Chunk] = []
-        self._first = 0
+        self._first = self._large_end = 0
 
     def __len__(self) -> int:
         return len(self._chunks)
@@ -139,8 +192,15 @@ class Topic:
         """Sequence number that the next buffered revision will get."""
         return self._first + len(self._chunks)
 
+    @property
+    def has_large(self) -> bool:
+        """Whether the buffer holds a large revision, which the history may lack."""
+        return self._large_end > self._first
+
     def add(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
+        if chunk.__class__ is LargeChunk:
+            self._large_end = self.end
         self.size_bytes += chunk.size
         self.unread = len(self.readers)
 
@@ -249,6 +309,10 @@ class Message(NamedTuple):
     """Revision up to which all events have been sent."""
     is_mark: bool
     """Whether the message needs a response header: true for first and progress messages."""
+    rest: Iterator[Change] | None = None
+    """The further events of a large revision, for a watch with `whole_revisions`. `changes` then
+    has only that revision's first events. The iterator can raise `EventsDroppedError`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,6 +335,7 @@ class Watcher:
         "_mark",
         "_on_news",
         "_part",
+        "_rest",
         "_waiting",
         "deadline",
         "ended",
@@ -311,6 +376,7 @@ class Watcher:
         self.is_due = True
         self.ended: WatchEnd | None = None
         self._part = 0  # number of events already sent from a revision that is split up
+        self._rest: Iterator[Change] | None = None  # for the message that is being packed
         self._greeted = False  # whether the watch's initial, empty message has been sent
         self._mark = False  # whether the next message is a progress notification
         self._waiting = False  # whether the stream's handler is waiting for new events
@@ -353,7 +419,8 @@ class Watcher:
         chunks = self.topic.chunks_from(self.next_chunk)
         changes, _ = self._pack(takewhile(lambda chunk: chunk.revision <= revision, chunks))
         self._skip_sent()
-        return Message(changes, self.position, is_mark=False) if changes else None
+        rest, self._rest = self._rest, None
+        return Message(changes, self.position, is_mark=False, rest=rest) if changes else None
 
     def wake(self) -> None:
         if self._waiting:
@@ -397,7 +464,8 @@ class Watcher:
     def _message(self, changes: list[Change]) -> Message:
         is_mark, self._mark = self._mark, False
         self.sent_revision, self.sent_at = self.position, self._hub.now()
-        return Message(changes, self.position, is_mark)
+        rest, self._rest = self._rest, None
+        return Message(changes, self.position, is_mark, rest)
 
     def _from_buffer(self) -> list[Change]:
         changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
@@ -442,10 +510,15 @@ class Watcher:
         revisions, through = past.scan_history(start, end, self.position)
         chunks: list[Chunk] = []
         size = seen = 0
-        for count, (number, _, events, user, unix_ms) in enumerate(revisions, 1):
-            changes = [Change(number, each, user, unix_ms) for each in events if spec.wants(each)]
-            if changes:
+        for count, revision in enumerate(revisions, 1):
+            number, _, events, user, unix_ms = revision
+            chunk: Chunk
+            if isinstance(events, LargeEvents):
+                chunk = LargeChunk(revision, spec.wanted(events))
+            else:
+                changes = [Change(number, it, user, unix_ms) for it in events if spec.wants(it)]
                 chunk = Chunk(number, changes, previous=spec.previous)
+            if chunk.count:
                 if chunks and size + chunk.size > limits.watch_message_bytes:
                     through = number - 1
                     break
@@ -467,13 +540,13 @@ class Watcher:
             if chunk.revision <= self.position:
                 continue  # these events precede the watch's start revision
             size += chunk.size
-            if size > limit:
+            if size > limit or not chunk.changes:
                 if picked:
                     return picked, False
                 part = self._next_part(chunk, limit)
                 if self._part:
                     return part, False
-                picked = part
+                picked, size = part, limit  # nothing may follow in this message
             else:
                 picked += chunk.changes
             self.position = chunk.revision
@@ -481,16 +554,19 @@ class Watcher:
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
         if self.topic.spec.whole_revisions:
-            return list(chunk.changes)
-        begin = end = self._part
+            if chunk.changes:
+                return list(chunk.changes)
+            self._rest = chunk.starting_at(0)
+            return [next(self._rest)]
+        part: list[Change] = []
         size = 0
-        for change in map(chunk.changes.__getitem__, range(begin, len(chunk.changes))):
+        for change in chunk.starting_at(self._part):
             size += change.size(previous=self.topic.spec.previous)
-            if end > begin and size > limit:
+            if part and size > limit:
                 break
-            end += 1
-        self._part = 0 if end == len(chunk.changes) else end
-        return chunk.changes[begin:end]
+            part.append(change)
+        self._part = (self._part + len(part)) % chunk.count
+        return part
 
 
 # -- All watches of one node
@@ -696,6 +772,11 @@ class WatchHub:
         self._news.clear()
         self._review_rights(self.past())
 
+    def drop_large_revisions(self) -> None:
+        """Make the watches that have yet to send a large revision continue from the history."""
+        for topic in [each for each in self._topics.buffering if each.has_large]:
+            self._topics.shrink(topic, 0)
+
     def tick(self, now: float, *, is_led: bool) -> None:
         """Send pending events and progress notifications. `is_led` is True if a leader is known."""
         self._is_led = is_led
@@ -811,6 +892,9 @@ class WatchHub:
         watcher.end(Reason.SHUTTING_DOWN, self._stopped)
 
     def _buffer(self, revision: Revision) -> None:
+        if revision.events.__class__ is CommandEvents:
+            self._buffer_large(revision, revision.events)
+            return
         found: dict[Topic, list[Change]] = {}
         for event in revision.events:
             topics = self._topics.matching(event)
@@ -824,12 +908,20 @@ class WatchHub:
             self._news[topic] = None
             self._bound(topic)
 
+    def _buffer_large(self, revision: Revision, events: CommandEvents) -> None:
+        for topic in self._topics:
+            _, start, end = topic.keys
+            found = events.between(start, end) if topic.readers else None
+            if found is not None and (wanted := topic.spec.wanted(found)):
+                self._topics.buffer(topic, LargeChunk(revision, wanted))
+                self._news[topic] = None
+
     def _bound(self, topic: Topic) -> None:
         limits, topics = self.limits, self._topics
         if (
             len(topic) > limits.watch_buffer_revisions
             or topic.size_bytes > limits.watch_buffer_bytes
-        ):
+        ) and not topic.has_large:
             topics.shrink(topic, len(topic) // 2)
         while topics.size_bytes > limits.watch_total_bytes:
             oldest = next(iter(topics.buffering))

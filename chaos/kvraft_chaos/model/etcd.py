@@ -23,6 +23,7 @@ from kvraft.core.etcd_commands import (
 )
 from kvraft.core.limits import COMPARED_BYTES, COMPARED_PER_TOUCHED, ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.results import EtcdResult, KeyValue, LeaseResult
+from kvraft.core.versions import LARGE_COMMANDS_SINCE
 from kvraft_chaos.model.locks import CHOSEN_IDS
 from kvraft_chaos.model.state import EtcdStep, bytes_of
 from kvraft_chaos.model.values import FIELDS, Refusal
@@ -118,8 +119,10 @@ class Etcd(Writes):
                 yield EtcdStep(operation, 1, self._revision_so_far(), replaced)
             case EtcdDelete():
                 removed = selected(operation, self.entries)
-                if operation.range_end:  # the store also visits the keys that it has just deleted
-                    self.touch(len(selected(operation, self.entries_before)) - len(removed))
+                if self.version < LARGE_COMMANDS_SINCE:
+                    # In a range, the store also visits the keys that it has just deleted.
+                    visited = self.entries_before if operation.range_end else self.entries
+                    self.touch(len(selected(operation, visited)))
                 self.remove([entry.key for entry in removed])
                 yield EtcdStep(operation, len(removed), self._revision_so_far(), removed)
             case EtcdRange(revision=revision):

@@ -13,7 +13,12 @@ from kvraft.core.keyspace import Record
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import LockChange
 from kvraft.core.results import Ending, KeyValue
-from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, LONG_HISTORY_SINCE
+from kvraft.core.versions import (
+    FIRST_VERSION,
+    LARGE_COMMANDS_SINCE,
+    LIFE_CYCLES_SINCE,
+    LONG_HISTORY_SINCE,
+)
 from kvraft_chaos.model.access import Directory, Principal
 from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.quotas import Quotas
@@ -234,7 +239,12 @@ class State:
         self.changes.append(change)
         self.history.append(change)
         self.past.append(dict(self.entries))
-        self.history_bytes += bytes_of(events, self.version)
+        self.history_bytes += (size := bytes_of(events, self.version))
+        is_large = (
+            self.version >= LARGE_COMMANDS_SINCE and len(events) > self.limits.touched_entries
+        )
+        while is_large and size > self.limits.history_bytes and self.compacted < self.revision:
+            self._forget_oldest()
 
     def forget_history(self) -> None:
         """Compact old revisions if the history exceeds its limits, with a margin of a quarter."""

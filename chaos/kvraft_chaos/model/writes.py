@@ -19,6 +19,7 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
+from kvraft.core.versions import LARGE_COMMANDS_SINCE
 from kvraft_chaos.model.locks import Locks
 from kvraft_chaos.model.values import Evaluation, Refusal, number_of, updated
 
@@ -62,6 +63,7 @@ class Writes(Locks):
         if value is None:
             self.check_guard(key)
             self.check_deletion(key)
+            self.touch(1)
             self.remove([key])
             return UpdateResult(None, old)
         self.written_bytes += len(value)
@@ -107,6 +109,7 @@ class Writes(Locks):
             if lease is None:
                 raise Refusal(Reason.LEASE_NOT_FOUND)
             full = len(self.keys_of(command.lease_id)) >= self.limits.keys_per_lease
+            full &= not (lease.is_etcd and self.version >= LARGE_COMMANDS_SINCE)
             if command.lease_id != held and (full or lease.implicit):
                 raise Refusal(Reason.LEASE_FULL)
         if command.ttl_ms is None:
@@ -139,18 +142,19 @@ class Writes(Locks):
             return DeleteResult(0)
         self.check_guard(command.key)
         self.check_deletion(command.key)
+        self.touch(1)
         self.remove([command.key])
         return DeleteResult(1, old if command.return_previous else None)
 
     def delete_range(self, command: c.DeleteRange) -> DeleteResult:
         """Delete a range."""
         keys = self.between(command.start, command.end)
+        self.touch(len(keys))
         self.remove(keys)
         return DeleteResult(len(keys))
 
     def remove(self, keys: Sequence[bytes]) -> None:
         """Delete all of these keys, or none if any deletion is rejected."""
-        self.touch(len(keys))
         for key in keys:
             self.check_guard(key)
         for key in keys:

@@ -493,11 +493,16 @@ class Store(Replica):
         machine = self.machine
         return View(self.history, Registers(machine), machine.cluster_id, disks)
 
-    def apply(self, index: int, payload: bytes) -> AppliedBatch:
-        """Apply a log entry, and check that the results match those of the other nodes."""
-        applied_log = self._applied_log
+    @property
+    def is_applying(self) -> bool:
+        """Whether a large command is in progress, so that the state cannot be hashed."""
+        return self._large.is_applying
+
+    def _end_entry(self, payload: bytes, *more: Any) -> AppliedBatch:
+        """Publish an applied entry, and check that the results match those of the other nodes."""
+        applied_log, index = self._applied_log, self.machine.index
         applied = applied_log.at.get(index)
-        batch = super().apply(index, payload)
+        batch = super()._end_entry(payload, *more)
         if applied is None:
             self.history += applied_log.write(index, payload, batch, self.machine)
         else:

@@ -172,7 +172,7 @@ class AppliedLog:
             batch.results,
             batch.revisions,
             machine.revision,
-            machine.changes,
+            [each._replace(events=tuple(each.events)) for each in machine.changes],
             machine.lock_changes,
             machine.cluster_time_ms,
             self._identities,

@@ -316,7 +316,7 @@ class Process:
         self._node.shared.count("snapshots")
         # Record the hash of the state in this snapshot. Any node that later loads the snapshot must
         # reach the same hash.
-        if isinstance(self.ledger, Store):
+        if isinstance(self.ledger, Store) and not self.ledger.is_applying:
             self.ledger.compare_state()
 
     # -- `Host`: the machine's disk and memory

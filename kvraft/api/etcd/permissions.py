@@ -66,8 +66,8 @@ def _ranges_of(txn: EtcdTxn) -> Iterator[tuple[bytes, bytes | None]]:
 
 def lease_denial(lease_id: int, machine: StateMachine, rights: Rights) -> AccessDenial | None:
     """Check that the caller may see the names of all keys of a lease. The error names no key."""
-    lease = None if sees_all_keys(rights) else machine.describe_lease(lease_id)
-    if lease is None or all(map(rights.sees_key, lease.keys)):
+    edges = (*rights.edges[Verb.READ], *rights.edges[Verb.SEE])
+    if sees_all_keys(rights) or all(map(rights.sees_key, machine.lease_samples(lease_id, edges))):
         return None
     text = f"permission denied: a lease has keys that user {rights.user!r} may not read"
     return AccessDenial(Refused(Reason.PERMISSION_DENIED, text))

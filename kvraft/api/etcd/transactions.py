@@ -25,7 +25,7 @@ from kvraft.core.etcd_commands import (
     EtcdTxn,
 )
 from kvraft.core.etcd_reads import Row, Step
-from kvraft.core.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES
+from kvraft.core.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES, RANGE_READ_KEYS
 from kvraft.etcd import kv_pb2
 
 LIST_ENTRIES: Final = 128
@@ -152,8 +152,8 @@ def fill_txn(
             into.response_delete_range.deleted = step.outcome
 
 
-def _previous(space: Workspace, step: Step) -> list[Row]:
-    rows = space.machine.previous(step) if needs_history(step) else []
+def _previous(space: Workspace, step: Step, first: int = 0) -> list[Row]:
+    rows = space.machine.previous(step, first) if needs_history(step) else []
     if rows is None:
         raise HistoryLostError
     return rows
@@ -179,11 +179,12 @@ def build_delete(space: Workspace, step: Step, response: kv_pb2.DeleteRangeRespo
     """Answer a delete that was applied. `response` holds the header."""
     response.deleted = step.outcome
     encoded = EncodedResponse([response.SerializeToString()])
-    for rows in in_batches(_previous(space, step), space.limits.range_batch_keys):
-        part = kv_pb2.DeleteRangeResponse()
-        add_rows(part.prev_kvs.add, rows)
-        encoded.add(_counted(space, part))
-        yield
+    for first in range(0, step.outcome if needs_history(step) else 0, RANGE_READ_KEYS):
+        for rows in in_batches(_previous(space, step, first), space.limits.range_batch_keys):
+            part = kv_pb2.DeleteRangeResponse()
+            add_rows(part.prev_kvs.add, rows)
+            encoded.add(_counted(space, part))
+            yield
     return encoded
 
 

@@ -16,6 +16,7 @@ from typing import Final, Literal, NamedTuple
 from sortedcontainers import SortedDict, SortedSet
 
 from kvraft.core.commands import Fence
+from kvraft.core.history import HistoryPoint
 from kvraft.core.machine import StateMachine
 from kvraft.scheduler import Job, Priority, Scheduler
 
@@ -85,8 +86,8 @@ class BacklogIndex:
         self._states: Counter[str] = Counter()
         self._running: OrderedDict[bytes, Fence] = OrderedDict()
         """The runs in progress, in the order in which their locks are checked."""
-        self._revision = 0
-        """The revision up to which the history has been followed."""
+        self._seen = HistoryPoint(0)
+        """The moment up to which the history has been followed."""
         self._unread: bytes | None = b""
         """The first key whose name has not been read yet; None if all have been."""
         self._scheduler, self._job = scheduler, Job(scheduler, Priority.BACKGROUND, self._step)
@@ -106,7 +107,7 @@ class BacklogIndex:
         """Wait until the index has reached the node's present revision."""
         revision = self._machine().revision
         self._job.wake()
-        while (self._unread is not None or self._revision < revision) and not self._is_stopped:
+        while (self._unread is not None or self._seen.revision < revision) and not self._is_stopped:
             await self._stepped.wait()
 
     def stop(self) -> None:
@@ -128,14 +129,14 @@ class BacklogIndex:
         """Yield True after each bounded piece of work, and False whenever the index is current."""
         while True:
             machine = self._machine()
-            if self._revision < machine.compacted_revision:  # the missed changes are unknown
-                self._revision, self._unread = machine.revision, b""
+            if self._seen.revision < machine.compacted_revision:  # the missed changes are unknown
+                self._seen, self._unread = HistoryPoint(machine.revision), b""
                 for collection in (self.runs, self.letters, self._states, self._running):
                     collection.clear()
-            if self._revision < machine.revision:
-                changed, revision = machine.changed_keys(self._revision, STEP_KEYS)
+            if self._seen.revision < machine.revision:
+                changed, seen = machine.changed_keys(self._seen, STEP_KEYS)
                 yield from self._examine(changed)
-                self._revision = revision
+                self._seen = seen
             if self._unread is not None:
                 keys = self._machine().key_names(self._unread, STEP_KEYS)
                 yield from self._examine(keys)
@@ -145,7 +146,7 @@ class BacklogIndex:
                 self._running.move_to_end(key)
                 if not machine.holds(fence.lock, fence.token):  # losing a lock changes no key
                     self._note_run(machine, key)
-            yield self._unread is not None or self._revision != machine.revision
+            yield self._unread is not None or self._seen.revision != machine.revision
 
     def _examine(self, keys: Iterable[bytes]) -> Iterator[bool]:
         for key in dict.fromkeys(filter(RELEVANT.search, keys)):

@@ -10,6 +10,7 @@ elections, because kvraft sets the library's timeouts to effectively infinite va
 
 import hashlib
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import count
@@ -157,7 +158,14 @@ class SyncObjNode:
         self._commands = False
         self._moved = self._sending = False
         self._send_until = self._poll_at = 0.0
-        self._machine = self._build(name, on_entry)
+        self._on_entry = on_entry
+        self.is_paused = False
+        """Whether an entry is only partly applied."""
+        self._held_at: int | None = None
+        """The applied index, while PySyncObj is ahead of it. The library cannot stop applying."""
+        self._held: deque[tuple[int, bytes] | None] = deque()
+        """The entries that PySyncObj has passed on since a pause. None ends each tick's batch."""
+        self._machine = self._build(name, self._deliver)
 
     def add(self, peer: str) -> None:
         """Register a peer permanently; SyncObj sends nothing to it until `connected` is called."""
@@ -218,16 +226,46 @@ class SyncObjNode:
 
     @property
     def applied(self) -> int:
-        index: int = self._machine.raftLastApplied
+        index: int = self._machine.raftLastApplied if self._held_at is None else self._held_at
         return index
 
     @property
     def behind(self) -> bool:
-        """Whether there are committed entries that are not yet applied."""
+        """Whether there are committed entries that a tick would apply."""
+        if self._held_at is not None:
+            return not self.is_paused
         return bool(self._machine.raftLastApplied < self._journal.commit)
+
+    # -- applying
+    def pause(self) -> None:
+        """Count the entry that `on_entry` is applying as unapplied, and hold back later entries."""
+        self._held_at, self.is_paused = self.applied, True
+
+    def resume(self) -> None:
+        """Count the paused entry as applied. The next ticks apply the entries behind it."""
+        self.is_paused = False
+        self._held_at = self.applied + 1 if self._held else None
+
+    def _deliver(self, payload: bytes) -> None:
+        if self._held_at is None:
+            self._on_entry(payload)
+        else:
+            self._held.append((self._machine.raftLastApplied + 1, payload))
+
+    def _deliver_held(self) -> None:
+        """Apply one batch of the entries that were held back."""
+        while not self.is_paused and (entry := self._held.popleft()) is not None:
+            index, payload = entry
+            self._held_at = index - 1
+            self._on_entry(payload)
+            self._held_at += not self.is_paused
+        if not self._held:
+            self._held_at = None
 
     def tick(self) -> None:
         """Let SyncObj commit, apply and send entries; this call never blocks."""
+        if self._held:
+            self._deliver_held()
         commands, self._commands = self._commands, False
         begun = library.monotonicTime() if commands else 0.0
         self.pressing = False
@@ -235,6 +273,8 @@ class SyncObjNode:
         # At all other times, leave batching on, because it saves CPU time.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
+        if self._held and self._held[-1] is not None:
+            self._held.append(None)
         # PySyncObj stops appending commands when a tick takes too long. In that case, some commands
         # may still be queued, so run it again.
         if commands and library.monotonicTime() - begun >= self._send_pause:
@@ -366,6 +406,8 @@ class SyncObjNode:
         Call `Journal.align` or `Journal.reset` first. PySyncObj's commit index is set to
         `max(index, commit)`.
         """
+        self._held_at, self.is_paused = None, False
+        self._held.clear()
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}
         notice = (snapshot_notice(index, term), True, True)

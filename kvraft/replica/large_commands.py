@@ -1,0 +1,117 @@
+"""Applies entries with large commands in slices, and frees the records that they delete.
+
+A large revision may be too large for the history, so the watches that it concerns read its events
+from the deleted records themselves. These stay in memory until the last watch has sent them.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+from weakref import ref
+
+from kvraft.consensus.interface import Applying, Consensus
+from kvraft.core.history import Revision
+from kvraft.core.large_events import CommandEvents, Deleted
+from kvraft.core.machine import StateMachine
+from kvraft.core.removal import Steps
+from kvraft.core.results import Result
+from kvraft.replica.limits import KEY_BYTES
+from kvraft.replica.watches import WatchHub
+from kvraft.scheduler import Job, Priority, Scheduler
+
+FREED_KEYS: Final = 4_096
+"""Number of deleted records that one step frees (about 1 ms)."""
+
+Finish = Callable[[list[Result], Sequence[Revision]], object]
+"""Ends an entry, given its results and the changes that the watches have not got yet."""
+
+
+@dataclass(slots=True)
+class _Held:
+    deleted: Deleted
+    events: ref[CommandEvents]
+    """Alive while a watch's buffer or stream refers to the events."""
+    size_bytes: int
+
+    @property
+    def is_needed(self) -> bool:
+        return self.events() is not None and not self.deleted.is_freed
+
+
+class LargeCommands:
+    def __init__(self, scheduler: Scheduler, consensus: Consensus, watches: WatchHub) -> None:
+        self._should_yield, self._watches = scheduler.should_yield, watches
+        self._applying = Job(scheduler, Priority.HEAVY, lambda: consensus.continue_applying())  # noqa: PLW0108 - a consensus that never pauses lacks the method
+        self._freeing = Job(scheduler, Priority.BULK, self._free)
+        self.is_applying = False
+        """Whether an entry is incomplete, so that no snapshot may begin."""
+        self._held: list[_Held] = []
+        self._least_spare = inf
+
+    def begin(self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish) -> Applying:
+        """Take over an entry that the state machine has paused."""
+        slices = self._slices(machine, steps, finish)
+        self.is_applying = True
+        next(slices)
+        self._applying.wake()
+        return Applying(slices.__next__)
+
+    def _slices(
+        self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish
+    ) -> Iterator[object | None]:
+        """Yield None after each slice, and at last the entry's result."""
+        fed = 0
+        try:
+            while True:
+                # Queries see the entry's earlier commands, so the watches must know of them too.
+                self._watches.feed(machine.changes[fed:])
+                fed = len(machine.changes)
+                yield None
+                next(steps)
+                while not self._should_yield():
+                    next(steps)
+        except StopIteration as end:
+            results = end.value
+        result = finish(results, machine.changes[fed:])
+        self._hold(machine.changes)
+        machine.changes.clear()
+        # A node that replays its log must free the records before later entries fill the store.
+        while self._free():
+            yield None
+        self.is_applying = False
+        yield result
+
+    def _hold(self, changes: Sequence[Revision]) -> None:
+        for _, _, events, _, _ in changes:
+            if isinstance(events, CommandEvents):
+                deleted = events.deleted
+                size = deleted.size_bytes + KEY_BYTES * len(deleted.keys)
+                self._held.append(_Held(deleted, ref(events), size))
+
+    def _free(self) -> bool:
+        """Free records that no watch needs, for one slice. Return whether more are left."""
+        for held in [each for each in self._held if not each.is_needed]:
+            while held.deleted.free(FREED_KEYS):
+                if self._should_yield():
+                    return True
+            self._held = [each for each in self._held if each is not held]
+        return False
+
+    def check_memory(self, spare_bytes: Callable[[], float]) -> None:
+        """Free the records that watches have sent, or whose memory new keys now need.
+
+        `spare_bytes` returns the memory that the store leaves unused. A node that is overfull from
+        the start still gives its watches the records, as long as the store does not grow.
+        """
+        if not self._held:
+            self._least_spare = inf
+            return
+        spare = spare_bytes() - sum([each.size_bytes for each in self._held if each.is_needed])
+        if self._least_spare == inf:
+            self._least_spare = min(spare, 0) - self._watches.limits.watch_total_bytes
+        if spare < self._least_spare:
+            self._watches.drop_large_revisions()
+            for held in self._held:
+                held.deleted.is_freed = True
+        self._freeing.wake()

@@ -1,0 +1,89 @@
+"""Deletes and leases of any size in etcd's API, and the limits that remain elsewhere."""
+
+import tracemalloc
+
+import pytest
+from core_states import apply, upgraded
+
+from kvraft.core.commands import DeleteRange, Entry, LeaseGrant, Put, Reason
+from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.history import HistoryPoint
+from kvraft.core.limits import LARGE_EVENTS, LARGE_STEP_KEYS
+from kvraft.core.machine import Paused
+from kvraft.core.results import EtcdResult
+
+ALL = EtcdDelete(b"\0", b"\0")
+
+
+def filled(count, version=6, **limits):
+    machine = upgraded(version, **limits)
+    apply(machine, *(Put(b"%05d" % number, b"") for number in range(count)))
+    return machine
+
+
+def test_only_etcds_api_deletes_beyond_the_limit_and_only_from_version_6():
+    old, new = filled(3, 5, touched_entries=2), filled(3, touched_entries=2)
+
+    assert apply(old, ALL).reason is Reason.TOO_MANY_ENTRIES
+    assert apply(new, DeleteRange(b"", None)).reason is Reason.TOO_MANY_ENTRIES
+    assert apply(new, ALL) == EtcdResult(5, 3, (3,))
+
+
+@pytest.mark.parametrize(
+    ("version", "grant", "keys"),
+    [(5, EtcdLeaseGrant(9_000, 7), 2), (6, EtcdLeaseGrant(9_000, 7), 3), (6, LeaseGrant(9_000), 2)],
+)
+def test_only_a_lease_of_etcds_api_takes_any_number_of_keys(version, grant, keys):
+    machine = upgraded(version, keys_per_lease=2)
+    lease_id = apply(machine, grant).lease_id
+
+    apply(machine, *(EtcdPut(key, b"", lease_id) for key in (b"a", b"b", b"c")))
+
+    assert machine.describe_lease(lease_id).key_count == keys
+
+
+def test_a_large_delete_makes_room_on_a_full_lease():
+    machine = filled(3, touched_entries=2, keys_per_lease=1)
+    lease_id = apply(machine, LeaseGrant(9_000)).lease_id
+    apply(machine, Put(b"0", b"", lease_id))
+    delete, put = EtcdDelete(b"0", b"1"), EtcdPut(b"a", b"", lease_id)
+
+    assert apply(machine, EtcdTxn((), (put, delete))).reason is Reason.LEASE_FULL
+    assert apply(machine, EtcdTxn((), (delete, put))).outcomes == (1, 4, 1)
+
+
+def test_previous_values_beyond_the_history_are_refused_before_any_change():
+    machine = filled(9, touched_entries=2, history_bytes=3_000)
+
+    refused = apply(machine, EtcdDelete(b"\0", b"\0", prev_kv=True))
+
+    assert (refused.reason, machine.key_count) == (Reason.TOO_LARGE, 9)
+    assert "history_bytes" in refused.message
+
+
+def test_a_delete_beyond_the_history_needs_little_memory_of_its_own():
+    count = 10_000
+    machine = filled(count, touched_entries=100, history_bytes=10_000)
+    tracemalloc.start()
+    try:
+        assert apply(machine, ALL).changed == count
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak < 32 * count
+    assert machine.compacted_revision == machine.revision
+
+
+def test_a_large_revision_is_written_and_read_in_bounded_steps():
+    count = LARGE_EVENTS + 1_000
+    machine = filled(count)
+    machine.may_pause, before = True, machine.revision
+    with pytest.raises(Paused) as paused:
+        machine.apply(machine.index + 1, Entry(None, (ALL,)))
+
+    assert len(list(paused.value.steps)) >= 3 * count // LARGE_STEP_KEYS
+    keys, moment = machine.changed_keys(HistoryPoint(before), 100)
+    assert (len(list(keys)), moment) == (100, HistoryPoint(before, 100))
+    keys, moment = machine.changed_keys(moment, 1_000)
+    assert (len(list(keys)), moment) == (count - 100, HistoryPoint(before + 1))

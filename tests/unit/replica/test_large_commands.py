@@ -1,0 +1,103 @@
+"""The replica's part in large commands: their watches, and the memory of the deleted records."""
+
+import pytest
+from core_states import upgraded
+from watch_hub_harness import ALL, drain, keys
+
+from kvraft.consensus.interface import Applying
+from kvraft.core.commands import Entry, Put, Reason, encode_entry
+from kvraft.core.etcd_commands import EtcdDelete
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.watches import EventsDroppedError, Kind, WatchSpec
+
+KEYS = [b"k%02d" % number for number in range(20)]
+DELETE = EtcdDelete(b"k", b"l")
+LIMITS = ReplicaLimits(watch_message_bytes=1_000, watch_buffer_revisions=4, watch_total_bytes=9_000)
+
+
+class Node:
+    """A replica whose history is too short for the deletion of `KEYS`."""
+
+    def __init__(self, rig):
+        self.rig, self.replica = rig, rig.replica
+        rig.consensus.continue_applying = bool  # the test takes the steps itself
+        self.replica.machine = self.machine = upgraded(6, touched_entries=2, history_bytes=3_000)
+        self.machine.may_pause = True
+        self.apply(*(Put(key, b"") for key in KEYS))
+
+    def begin(self, *commands):
+        return self.replica.apply(self.machine.index + 1, encode_entry(Entry(None, commands)))
+
+    def apply(self, *commands):
+        applying = self.begin(*commands)
+        while isinstance(applying, Applying) and applying.step() is None:
+            pass
+
+    def watch(self, spec=ALL):
+        watcher = self.replica.watches.open(spec, None, None, lambda: None)
+        drain(watcher)
+        return watcher
+
+    def settle(self):
+        self.rig.runtime.time += 1
+        self.replica.tick()
+        for _ in range(3):
+            self.rig.runtime.loop.iterate()
+
+    def held_keys(self, memory_limit=1 << 40):
+        self.replica.free_deleted(memory_limit)
+        self.settle()
+        return sum(len(held.deleted.keys) for held in self.replica._large._held)
+
+
+@pytest.fixture
+def node(make_rig):
+    return Node(make_rig(limits=LIMITS))
+
+
+def test_without_watches_the_records_are_freed_before_the_next_entry(node):
+    node.apply(DELETE)
+
+    assert node.replica._large._held == []
+
+
+def test_a_slow_watch_gets_the_whole_revision_in_parts_and_then_frees_it(node):
+    watcher = node.watch()
+    node.apply(DELETE)
+    later = [b"x%d" % number for number in range(2 * LIMITS.watch_buffer_revisions)]
+    node.apply(*(Put(key, b"") for key in later))
+    assert node.held_keys() == len(KEYS)
+
+    messages = drain(watcher)
+
+    assert keys(messages) == KEYS + later
+    assert max(len(each.changes) for each in messages) <= 5
+    assert node.held_keys() == 0
+
+
+def test_a_watch_gets_the_entrys_earlier_commands_during_the_pause(node):
+    watcher = node.watch()
+    applying = node.begin(Put(b"a", b""), DELETE, Put(b"b", b""))
+    node.settle()
+    assert keys(drain(watcher)) == [b"a"]
+
+    while applying.step() is None:
+        pass
+    node.settle()
+
+    assert keys(drain(watcher)) == [*KEYS, b"b"]
+
+
+def test_stalled_watches_keep_the_records_only_until_the_store_needs_their_memory(node):
+    waiting, sending = node.watch(), node.watch(WatchSpec(Kind.PREFIX, b"k", whole_revisions=True))
+    overfull = 1 << 20
+    node.apply(DELETE)
+    assert node.held_keys(overfull) == len(KEYS)
+    rest = sending.take().rest
+
+    node.apply(Put(b"new", bytes(100_000)))
+
+    assert node.held_keys(overfull) == 0
+    assert (drain(waiting), waiting.ended.reason) == ([], Reason.COMPACTED)
+    with pytest.raises(EventsDroppedError):
+        next(rest)
