@@ -2,9 +2,9 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -20,7 +20,7 @@ from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_me
 from kvraft.api.execution.calls import Calls, OpenStreams, Send
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.watches import Change, Message, Watcher
+from kvraft.replica.watches import Change, EventsDroppedError, Message, Watcher
 from kvraft.scheduler import Priority
 
 NO_WATCH: Final = -1
@@ -58,7 +58,7 @@ class WatchStream:
     def __init__(self, service: "WatchService", context: RequestContext, send: Send[bytes]) -> None:
         self._calls = calls = service.calls
         self._gateway, self._headers = calls.gateway, service.headers
-        self._scheduler = calls.gateway.scheduler
+        self._scheduler, self._encoding_large = calls.gateway.scheduler, service.encoding_large
         self._context = context
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
@@ -271,16 +271,22 @@ class WatchStream:
         message.changes.clear()  # each event is freed as soon as it has been sent
         for revision, changes in groups:
             if watch_id in self._watches:  # a revision that is too large cancels the watch
-                await self._send_revisions(watch_id, watch, revision, changes)
+                await self._send_revisions(watch_id, watch, revision, changes, message.rest)
 
     async def _send_revisions(
-        self, watch_id: int, watch: _Watch, revision: int, changes: deque[Change]
+        self,
+        watch_id: int,
+        watch: _Watch,
+        revision: int,
+        changes: deque[Change],
+        rest: Iterator[Change] | None,
     ) -> None:
         """Send whole revisions in one response, or in fragments if the watch allows that."""
+        encode = self._encode if rest is None else partial(self._encode_large, rest)
         limits, previous = self._calls.limits, watch.creation.spec.previous
         largest = limits.largest_etcd_response()
         room = limits.reply_bytes if watch.creation.fragment else largest
-        events = await self._encode(changes, room - HEADER_BYTES, previous=previous)
+        events = await encode(changes, room - HEADER_BYTES, previous=previous)
         if changes and not watch.creation.fragment:
             why = f"kvraft: the events of revision {changes[0].revision} exceed {room} bytes"
             await self._cancel(watch_id, f"{why}; watch with the option fragment")
@@ -290,7 +296,7 @@ class WatchStream:
             held = sum(change.size(previous=previous) for change in changes)
             self._held_bytes = min(held, largest)
             await self._respond(watch_id, revision, events, fragment=True)
-            events = await self._encode(changes, room - HEADER_BYTES, previous=previous)
+            events = await encode(changes, room - HEADER_BYTES, previous=previous)
         self._held_bytes = 0
         await self._respond(watch_id, revision, events)
 
@@ -307,6 +313,27 @@ class WatchStream:
             if len(events) % EVENTS_PER_STEP == 0:
                 await self._scheduler.pause(Priority.BULK)
         return b"".join(events)
+
+    async def _encode_large(
+        self, rest: Iterator[Change], changes: deque[Change], room: int, *, previous: bool
+    ) -> bytes:
+        """Like `_encode`, but refill `changes` from the rest of a large revision."""
+        events = bytearray()
+        async with self._encoding_large:
+            while changes:
+                event = encoded(changes[0], previous=previous)
+                if len(events) + len(event) > room and events:
+                    break
+                events += event
+                changes.popleft()
+                if not changes:
+                    await self._scheduler.pause(Priority.BULK)
+                    try:
+                        changes += islice(rest, EVENTS_PER_STEP)
+                    except EventsDroppedError:
+                        text = "this node needs the memory of a revision that was not yet sent"
+                        raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text) from None
+        return bytes(events)
 
     async def _report_compacted(self, watch_id: int) -> None:
         self._compacted.append(watch_id)
@@ -331,6 +358,8 @@ class WatchService:
     def __init__(self, calls: Calls, headers: Headers) -> None:
         self.calls, self.headers = calls, headers
         self.streams = OpenStreams()
+        self.encoding_large = asyncio.Lock()
+        """Streams encode large revisions one at a time, because each needs its own copy."""
 
     async def Watch(
         self,
