@@ -1,0 +1,160 @@
+"""Scripted tests of large commands. Three keys count as large, and each step handles two."""
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import patch
+
+from kvraft.core.commands import LeaseRevoke, Mutation
+from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.limits import ApplyLimits
+from kvraft.etcd.watch_pb2 import WatchCreateRequest
+from kvraft_chaos.simulation.application import Bounds
+from kvraft_chaos.simulation.application import Store as Application
+from kvraft_chaos.simulation.etcd.calls import Failed, Route
+from kvraft_chaos.simulation.etcd.messages import request_of
+from kvraft_chaos.simulation.etcd.watches import WatchClient
+from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.schedules.clients import REPLICA, SNAPSHOTS, machine
+from kvraft_chaos.simulation.schedules.etcd import EVERYTHING, PUT, Store
+from kvraft_chaos.simulation.world import World
+
+KEYS = [b"large/%02d" % number for number in range(40)]
+LEASE = 7
+DELETE = EtcdDelete(b"large/", b"large0")
+SMALL_STEPS = replace(REPLICA, tick_delay=0.002, bounds=Bounds(ApplyLimits(touched_entries=2)))
+SHORT_HISTORY = replace(
+    SMALL_STEPS, bounds=Bounds(ApplyLimits(touched_entries=2, history_bytes=4_000))
+)
+"""The history is too short for the deletion of `KEYS`."""
+LIMIT_S = 60.0
+
+
+def fill(store: Store, ttl_ms: int = 600_000) -> None:
+    store.write(EtcdLeaseGrant(ttl_ms, LEASE))
+    for pair in zip(KEYS[::2], KEYS[1::2], strict=True):
+        store.write(EtcdTxn((), tuple(EtcdPut(key, b"v", LEASE) for key in pair)))
+
+
+def is_halfway(world: World, name: str) -> bool:
+    """Return whether a node has removed some keys of a large command, but not all."""
+    live = machine(world, name)._keys.keyspace  # noqa: SLF001 - no query shows this
+    return 0 < live.count(DELETE.key, DELETE.range_end) < len(KEYS)
+
+
+def agree(world: World) -> None:
+    """Wait until all nodes have applied the same entries, and compare their states."""
+    world.shared.load.fraction = 0.0
+    world.run(1.0)
+    world.until(lambda: len({machine(world, name).index for name in world.names}) == 1)
+    for name in world.names:
+        application = world[name].ledger
+        assert isinstance(application, Application)
+        application.compare_state()
+
+
+def observed(world: World, store: Store, command: Mutation | None) -> Findings:
+    """Run a large command, or await an expiry, while clients read, watch and write."""
+    client, checks, counters = store.client, store.checks, world.shared.counters
+    watching = WatchClient(client, checks)
+    watching.create(WatchCreateRequest(key=b"\0", range_end=b"\0", prev_kv=True, fragment=True))
+    watching.create(WatchCreateRequest(key=KEYS[5], range_end=KEYS[30]))
+    client.begin(watching.run("B"))
+    world.until(lambda: not watching.missing())
+    term, request = world["A"].engine().term, request_of(EVERYTHING)
+    request.serializable = True
+
+    async def keep_reading() -> None:
+        while True:
+            await checks.run(client, Route("A", LIMIT_S), EVERYTHING, request)
+            await asyncio.sleep(0.01)
+
+    world.shared.load.fraction = 1.0
+    client.begin(keep_reading())
+    writes = [] if command is None else [store.begin(command, LIMIT_S)]
+    world.until(lambda: is_halfway(world, "A"), LIMIT_S)
+    reads = counters.get("etcd_reads", 0)
+    writes.append(store.begin(PUT, LIMIT_S))
+    world["A"].post(world["A"].ledger.snapshot)
+    world.until(lambda: not is_halfway(world, "A"), LIMIT_S)
+    has_read = counters.get("etcd_reads", 0) > reads
+    world.until(lambda: all(each.done() for each in writes), LIMIT_S)
+    world.until(lambda: not watching.missing() or world.invariants.violations, LIMIT_S)
+    agree(world)
+    return findings(
+        not_read=not has_read,
+        failed=any(isinstance(each.result(), Failed) for each in writes),
+        keys_left=store.model.entries.keys() != {PUT.key},
+        watch_lost=len(watching.watches) != 2,
+        election=world["A"].engine().term != term,
+    )
+
+
+@schedule(settings=SHORT_HISTORY)
+def a_large_delete_is_seen_whole_or_not_at_all(world: World) -> Findings:
+    """The watches get all events, although the history has no room for them."""
+    with Store(world) as store:
+        fill(store)
+        return observed(world, store, DELETE)
+
+
+@schedule(settings=SMALL_STEPS)
+def a_large_revocation_is_seen_whole_or_not_at_all(world: World) -> Findings:
+    """The history keeps the revision."""
+    with Store(world) as store:
+        fill(store)
+        return observed(world, store, LeaseRevoke(LEASE))
+
+
+@schedule(settings=SHORT_HISTORY)
+def a_large_expiry_is_seen_whole_or_not_at_all(world: World) -> Findings:
+    """The lease expires in an entry without commands."""
+    with Store(world) as store:
+        fill(store, ttl_ms=3_000)
+        return observed(world, store, None)
+
+
+@schedule(settings=SMALL_STEPS, seeds=(0, 1, 2))
+def a_large_delete_outlives_crashes(world: World) -> Findings:
+    """The leader loses power in the middle of the delete, and replays it when it restarts."""
+    with Store(world) as store:
+        fill(store)
+        world.shared.load.fraction = 1.0
+        deleting = store.begin(DELETE, LIMIT_S)
+        world.until(lambda: is_halfway(world, "A"), LIMIT_S)
+        world.crash("A", power=True)
+        world.until(deleting.done, LIMIT_S)
+        world.restart("A")
+        agree(world)
+        world.crash(*world.names)
+        world.restart(*world.names)
+        agree(world)
+        response = deleting.result()
+        return findings(
+            failed=isinstance(response, Failed) or response.deleted != len(KEYS),
+            keys_left=any(machine(world, name).key_count for name in world.names),
+        )
+
+
+@schedule(settings=replace(SMALL_STEPS, flow=SNAPSHOTS.flow))
+def a_snapshot_replaces_a_half_applied_delete(world: World) -> Findings:
+    """C stalls in the middle of the delete, and then lacks entries that the leader has trimmed."""
+    with Store(world) as store:
+        fill(store)
+        world.shared.load.fraction = 1.0
+        deleting = store.begin(DELETE, LIMIT_S)
+        world.until(lambda: is_halfway(world, "C"), LIMIT_S)
+        engine = world["C"].engine()
+        with patch.object(engine, "continue_applying", lambda: False):
+            world.shared.load.fraction = 0.0
+            store.result(deleting)
+            store.write(PUT)
+            world.cut_off("C", reset=True)
+            for number in range(3):
+                store.write(EtcdPut(b"later/%d" % number, b""))
+            world["A"].post(world["A"].ledger.snapshot)
+            world.run(5.0)
+            world.heal()
+            world.until(lambda: engine.status().counters["snapshots_installed"])
+        store.write(EtcdDelete(b"later/", b"later0"))
+        agree(world)
+        return findings(keys_left=machine(world, "C").key_count != 1)
