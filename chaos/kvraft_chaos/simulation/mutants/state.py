@@ -6,7 +6,7 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Any
 
-from kvraft.consensus.interface import Consensus, Hello
+from kvraft.consensus.interface import Applying, Consensus, Hello
 from kvraft.core import machine as core_machine
 from kvraft.core import writes
 from kvraft.core.commands import (
@@ -62,7 +62,7 @@ def lease_expired_by_local_clock() -> Patch:
     """Bug: each node expires leases by its own clock instead of by the timestamps in the log."""
     apply = Replica.apply
 
-    def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch:
+    def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
         own_ms = int(self.now() * 1000)
         context = self.machine._context  # noqa: SLF001 - the bug is injected here
         context.cluster_time_ms = max(context.cluster_time_ms, own_ms)
@@ -386,7 +386,7 @@ def history_trimmed_by_local_clock() -> Patch:
     apply, trim = Replica.apply, History.trim
     now_ms = [0]
 
-    def notes_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch:
+    def notes_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
         now_ms[0] = int(self.now() * 1000)
         return apply(self, index, payload)
 
@@ -537,7 +537,7 @@ def meaning_by_the_header_of_an_entry() -> Patch:
     """Bug: followers use the newest protocol version while the leader still uses the old one."""
     apply = Replica.apply
 
-    def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch:
+    def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
         if self.leader != self.name:
             self.machine.version = NEWEST_VERSION
         return apply(self, index, payload)
