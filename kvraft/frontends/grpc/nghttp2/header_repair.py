@@ -27,6 +27,16 @@ _CONTINUATIONS: Final = 8
 _EMPTY_AUTHORITY: Final = 0x81
 """The first entry of the static table, as an indexed field."""
 _INDEXED: Final = re.compile(rb"[\x82-\xfe]*")
+_NEW_TIMEOUT: Final = re.compile(
+    rb"[\x82-\xfe]*~(?:%s)[\x82-\xfe]*"
+    % b"|".join(rb"[\x%02x\x%02x].{%d}" % (size, size | 0x80, size) for size in range(2, 10)),
+    re.DOTALL,
+)
+"""Indexed fields, and one short value that is stored under the name of the table's newest entry.
+Most requests of grpc-go look like this, because only their timeout differs from the last request.
+"""
+_TIMEOUT: Final = b"grpc-timeout"
+"""The value of this field needs no repair: grpc-go does not accept spaces around it either."""
 _STATIC_NAMES: Final = {1: b":authority", 38: b"host", 57: b"transfer-encoding"}
 _STATIC_ENTRIES: Final = 61
 _DYNAMIC_ENTRIES: Final = 128
@@ -34,7 +44,7 @@ _DYNAMIC_ENTRIES: Final = 128
 _HOST: Final = re.compile(rb"[\w!$%&'()*+,.:;=@\[\]~-]+")
 _HOST_NAMES: Final = (b":authority", b"host")
 _CONNECTION_NAMES: Final = (b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
-_NAMES: Final = frozenset((*_HOST_NAMES, *_CONNECTION_NAMES, b"te"))
+_NAMES: Final = frozenset((*_HOST_NAMES, *_CONNECTION_NAMES, b"te", _TIMEOUT))
 
 
 class HeaderRepair:
@@ -103,6 +113,10 @@ class HeaderRepair:
 
     def _repair(self, block: bytes) -> bytes:
         """Return a header block with acceptable fields; the same object if it has no others."""
+        names = self._names
+        if names and names[0] == _TIMEOUT and _NEW_TIMEOUT.fullmatch(block):
+            names.appendleft(_TIMEOUT)
+            return block
         at, passed, parts = 0, 0, []
         try:
             while (at := _INDEXED.match(block, at).end()) < len(block):  # type: ignore[union-attr]
@@ -134,7 +148,7 @@ class HeaderRepair:
         if is_stored:
             self._names.appendleft(name)
         raw, is_huffman, end = _string(block, at)
-        if not name and not _may_be_padded(raw, is_huffman=is_huffman):
+        if name == _TIMEOUT or not (name or _may_be_padded(raw, is_huffman=is_huffman)):
             return None, end
         value = (_short_text if len(raw) <= _SHORT_BYTES else _text)(raw) if is_huffman else raw
         if name in _HOST_NAMES:

@@ -101,6 +101,25 @@ async def test_the_other_fields_stay_intact_however_the_input_is_split(step):
     ]
 
 
+async def test_a_repair_still_finds_its_field_after_requests_that_differ_in_their_timeout():
+    """The second `te` field names its predecessor by an index, which each timeout has moved."""
+    start = h2.block("KVService/Put")
+    blocks = [
+        start + h2.literal("te", "trailers", 0x40) + h2.literal("grpc-timeout", "100S", 0x40),
+        b"\x83\x86\x7e\x0399S",
+        b"\x83\x86\x7e\x0398S",
+        start + b"\x7f\x02\x04gzip",
+    ]
+    sent = [h2.frame(h2.HEADERS, h2.END_HEADERS, 2 * n + 1, it) for n, it in enumerate(blocks)]
+    repair = HeaderRepair(1 << 15)
+    repair.filter(h2.opening())
+
+    *usual, last = map(repair.filter, sent)
+
+    assert usual == sent[:-1]
+    assert b"gzip" not in last
+
+
 async def test_grpcio_may_compress_and_name_any_authority():
     options = [("grpc.default_authority", GO_3_5_0)]
     request = kv_pb2.PutRequest(key=b"k", value=bytes(500_000))
