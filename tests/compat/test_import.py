@@ -211,7 +211,7 @@ def test_etcdutl_raises_the_revision_by_the_printed_number(
     assert (again["loaded"], again["verified"], again["bump_revision"]) == (0, True, None)
 
 
-def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect):
+def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect, control):
     source = start_cluster("etcd", 1, ["--max-request-bytes=3000000"])
     target = start_cluster("kvraft", 1)
     etcd = connect(source)
@@ -222,8 +222,12 @@ def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, conn
     refused = kvraft(*words_of(source, target))
 
     assert (refused.exit_code, contents(connect(target))) == (1, {})
-    for fact in ("a name of more than 2048", "a value of more than 1572864", "than 10000 keys"):
+    for fact in ("a name of more than 2048", "a value of more than 1572864"):
         assert fact in refused.stderr
+
+    control(source.endpoints, "del", "k", "m")
+    assert kvraft(*words_of(source, target)).exit_code == 0
+    assert contents(connect(target)) == contents(etcd)
 
 
 def test_large_values_after_small_ones_need_little_memory(start_cluster, connect):

@@ -1,6 +1,5 @@
 """Checks that kvraft can take all writes of an import, before the first one is sent."""
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -8,7 +7,7 @@ from kvraft.cli.data.migration.comparison import Comparison, Step
 from kvraft.cli.data.migration.plan import Keys, Plan
 from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.output import count_of_keys
-from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.limits import RequestLimits
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.values import NodeStatus
@@ -28,13 +27,10 @@ class Demand:
         """`guarded` has the prefixes under which the import may not write."""
         self._comparison, self._guarded_prefixes = comparison, tuple(guarded)
         self._long, self._large, self._guarded = Keys(), Keys(), Keys()
-        self._keys_of_lease: Counter[int] = Counter()
         self._growth = self._peak_growth = 0
 
     def add(self, step: Step) -> None:
         key, source = step.key, step.source
-        if source is not None and source.lease:
-            self._keys_of_lease[source.lease] += 1
         if not step.writes:
             return
         self._growth += _size(source) - _size(step.target)
@@ -76,19 +72,13 @@ class Demand:
                 yield from self._node_obstacles(node, plan)
 
     def _lease_obstacles(self, room: int, plan: Plan) -> Iterator[str]:
-        leases, most_keys = self._comparison.leases, ApplyLimits().keys_per_lease
-        for lease_id in leases.ttls:
-            fact = None
-            if lease_id < 0:
-                fact = "a negative ID"
-            elif self._keys_of_lease[lease_id] > most_keys:
-                fact = f"more than {most_keys} keys"
-            if fact is not None:
-                yield (
-                    f"the lease {lease_id:x} has {fact}, which kvraft does not allow: attach its "
-                    "keys to other leases in etcd, and revoke it"
-                )
-                return
+        leases = self._comparison.leases
+        if (lease_id := min(leases.ttls, default=0)) < 0:
+            yield (
+                f"the lease {lease_id:x} has a negative ID, which kvraft does not allow: attach "
+                "its keys to other leases in etcd, and revoke it"
+            )
+            return
         missing = leases.missing_in(self._comparison.target, plan.copied_leases)
         if missing > max(room, 0):
             yield (
