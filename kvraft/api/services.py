@@ -8,7 +8,7 @@ from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import Unchecked
+from kvraft.api.common.requirements import Unchecked
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway, Handler
 from kvraft.api.execution.long_responses import SliceQueue
@@ -181,7 +181,7 @@ class Services:
 
         async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
             await self.access_controller.require(context, right)
-            return await handler(request, context._replace(need=right), *send)
+            return await handler(request, context._replace(requirement=right), *send)
 
         return handle
 

@@ -159,7 +159,7 @@ class AuditRecord(NamedTuple):
     """Whether access control refused the command, or would have refused it."""
     is_dry_run: bool = False
     """Whether the command ran despite the denial."""
-    need: Grant | None = None
+    requirement: Grant | None = None
     """The missing grant, as in `AccessDenial`."""
 
 
@@ -263,13 +263,17 @@ class Access:
         return rights
 
     def denial(
-        self, caller: Caller, need: Grant | None, now_unix_ms: int = 0
+        self, caller: Caller, requirement: Grant | None, now_unix_ms: int = 0
     ) -> AccessDenial | None:
-        """Check a read, a watch or an operator's call. Without `need`, any valid caller passes."""
+        """Check a read, a watch or an operator's call. None requires only a valid caller."""
         rights = self.rights(caller, now_unix_ms)
         if rights is None:
             return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
-        return None if need is None or rights.allows(*need) else lacks(rights, need)
+        return (
+            None
+            if requirement is None or rights.allows(*requirement)
+            else lacks(rights, requirement)
+        )
 
     def rights_of(self, user: User) -> Rights:
         """Return what a user's roles allow, even if the user is disabled."""

@@ -48,7 +48,9 @@ class AccessControl:
             bare = command.mutation if isinstance(command, Request) else command
             record = AuditRecord(position, self._context.caller, bare, denial.refused)
             self.audit.append(
-                record._replace(is_denial=True, is_dry_run=mode is not Mode.ON, need=denial.need)
+                record._replace(
+                    is_denial=True, is_dry_run=mode is not Mode.ON, requirement=denial.requirement
+                )
             )
         return mode is Mode.ON
 

@@ -1,4 +1,4 @@
-"""Reads of ranges at a past moment, and the parts of an etcd reply that a result omits.
+"""Reads of ranges at a past point, and the parts of an etcd reply that a result omits.
 
 These reads take the present keys and undo the later events. A reply to a command can therefore be
 completed on any node that has applied the command, as long as the history holds the events from the
@@ -52,7 +52,7 @@ class Step(NamedTuple):
     operation: EtcdOperation
     outcome: int
     """The operation's number in `EtcdResult.outcomes`."""
-    moment: HistoryPoint
+    point: HistoryPoint
     """The state that the operation saw. For an `EtcdRange`, pass it to `RangeRead`."""
     revision: int
     """The store's revision just after the operation, which etcd reports in the inner header. For a
@@ -67,43 +67,43 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
     pending: list[EtcdOperation] = [command]
     for outcome in result.outcomes:
         operation = pending.pop()
-        moment = HistoryPoint(base, events)
+        point = HistoryPoint(base, events)
         if isinstance(operation, EtcdTxn):
             pending += reversed(operation.success if outcome else operation.failure)
         elif not isinstance(operation, EtcdRange):
             events += outcome
         elif operation.revision > 0:
-            moment = HistoryPoint(operation.revision)
-        yield Step(operation, outcome, moment, base + (events > 0))
+            point = HistoryPoint(operation.revision)
+        yield Step(operation, outcome, point, base + (events > 0))
 
 
 # -- Ranges
 
 
 class RangeRead:
-    """Reads a range at one moment, in ascending key order, through `StateMachine.read_range`.
+    """Reads a range at one point, in ascending key order, through `StateMachine.read_range`.
 
     Between two calls, the state may change or be replaced by a snapshot. The work is proportional
-    to the keys that are returned and the events since the moment, but not to the size of the range.
+    to the keys that are returned and the events since the point, but not to the size of the range.
     """
 
     __slots__ = ("_before", "_end", "_gone", "_lost", "_seen", "_start", "count", "is_done")
 
-    def __init__(self, key: bytes, range_end: bytes, moment: HistoryPoint) -> None:
-        """`key` and `range_end` use etcd's notation. The state must have reached `moment`."""
+    def __init__(self, key: bytes, range_end: bytes, point: HistoryPoint) -> None:
+        """`key` and `range_end` use etcd's notation. The state must have reached `point`."""
         self.count: int | None = None
         """The number of keys in the whole range. It is known before any row is returned."""
         self.is_done = False
         """Whether all rows have been returned."""
         self._start, self._end = bounds(key, range_end)  # the part that is still to be read
-        self._seen = moment  # the events up to here are reflected in the fields below
+        self._seen = point  # the events up to here are reflected in the fields below
         self._before: dict[bytes, Record | None] = {}  # the old records of changed keys
-        self._gone: SortedSet | None = None  # the keys that were deleted since the moment
-        self._lost = 0  # deletions minus creations since the moment
+        self._gone: SortedSet | None = None  # the keys that were deleted since the point
+        self._lost = 0  # deletions minus creations since the point
 
     def read(self, history: History, live: Keyspace, present: int, limit: int) -> list[Row] | None:
         """Return the next rows. See `StateMachine.read_range`."""
-        assert self._seen.revision <= present, "the state has not reached the moment"
+        assert self._seen.revision <= present, "the state has not reached the point"
         if self.is_done:
             return []
         if self._seen.revision < present and not self._is_unchanged_key(live):
@@ -174,7 +174,7 @@ class PageRead:
         self.entries: list[KeyValue] = []
         self.more = False
         self.size = 0
-        self._moment, self._end = HistoryPoint(revision), end
+        self._point, self._end = HistoryPoint(revision), end
         self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
         self._window: RangeRead | None = None
         self._window_keys = limit + 1
@@ -191,7 +191,7 @@ class PageRead:
             if start is None or (end is not None and end <= max(start, b"\0")):  # no key is empty
                 return True
             self._rest = next(islice(live.between(start, end), self._window_keys, None), None)
-            self._window = RangeRead(start, self._rest or end or b"\0", self._moment)
+            self._window = RangeRead(start, self._rest or end or b"\0", self._point)
             self._window_keys = min(2 * self._window_keys, RANGE_READ_KEYS)
         entries = self.entries
         wanted = min(self._limit + 1 - len(entries), PAGE_READ_KEYS)

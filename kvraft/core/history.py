@@ -493,16 +493,16 @@ class History:
         return found
 
     def since(
-        self, moment: HistoryPoint, count: int, keys: tuple[bytes, bytes | None] | None = None
+        self, point: HistoryPoint, count: int, keys: tuple[bytes, bytes | None] | None = None
     ) -> tuple[Iterator[Replacement], HistoryPoint | None]:
-        """Return the events after a retained moment: `count` events, and the rest of a revision
+        """Return the events after a retained point: `count` events, and the rest of a revision
         unless that is large.
 
-        Also return the moment after these events, or None if at most `count` are left.
+        Also return the point after these events, or None if at most `count` are left.
         With `keys`, most events outside that range are left out, and only each key's own events
         stay in order.
         """
-        first = self._position_behind(moment.revision) + moment.events
+        first = self._position_behind(point.revision) + point.events
         end, last = self._end, None
         if first + count < end:
             chunk = self._chunks[self._index_of(first + count - 1)]

@@ -724,11 +724,9 @@ class StateMachine:
         """The wall-clock time of the oldest event in the history, or 0 if it has none."""
         return oldest_unix_ms(self._history)
 
-    def changed_keys(
-        self, moment: HistoryPoint, count: int
-    ) -> tuple[Iterator[bytes], HistoryPoint]:
-        """Return the keys of about `count` events after a retained moment, and the next moment."""
-        events, last = self._history.since(moment, count)
+    def changed_keys(self, point: HistoryPoint, count: int) -> tuple[Iterator[bytes], HistoryPoint]:
+        """Return the keys of about `count` events after a retained point, and the next point."""
+        events, last = self._history.since(point, count)
         return map(itemgetter(0), events), last or HistoryPoint(self.revision)
 
     # -- reading for etcd's API
@@ -780,9 +778,9 @@ class StateMachine:
         """
         if not step.outcome:
             return []
-        if step.moment.revision < self.compacted_revision:
+        if step.point.revision < self.compacted_revision:
             return None
-        revision, earlier = step.moment
+        revision, earlier = step.point
         count = min(step.outcome - first, limit)
         events, _ = self._history.since(HistoryPoint(revision, earlier + first), count)
         return [(key, old) for key, old, _ in islice(events, count) if old is not None]

@@ -75,9 +75,9 @@ class Rights:
         """Return whether a listing may show a lock."""
         return self.allows_key(Verb.SEE, name) or self.allows_key(Verb.LOCK, name)
 
-    def missing(self, need: Grant) -> Grant | None:
+    def missing(self, requirement: Grant) -> Grant | None:
         """Return the first part of a range that is not granted, or None if all of it is."""
-        verb, start, end = need
+        verb, start, end = requirement
         if self.allows(verb, start, end):
             return None
         edges = self.edges[verb]
@@ -102,7 +102,7 @@ class AccessDenial(NamedTuple):
 
     refused: Refused
     """The error for the client. It names nothing but what the request itself named."""
-    need: Grant | None = None
+    requirement: Grant | None = None
     """The missing grant. None if the caller is invalid, or the denial concerns a lease, a session
     or another user's lock request.
     """
@@ -124,14 +124,14 @@ INVALID_CREDENTIAL = AccessDenial(
 )
 
 
-def lacks(rights: Rights, need: Grant) -> AccessDenial:
+def lacks(rights: Rights, requirement: Grant) -> AccessDenial:
     """Return the denial for a grant that the user does not have in full."""
-    need = rights.missing(need) or need
+    requirement = rights.missing(requirement) or requirement
     message = (
-        f"permission denied: user {rights.user!r} lacks the right {described(need)}; ask an"
+        f"permission denied: user {rights.user!r} lacks the right {described(requirement)}; ask an"
         " administrator to grant it"
     )
-    return AccessDenial(Refused(Reason.PERMISSION_DENIED, message), need)
+    return AccessDenial(Refused(Reason.PERMISSION_DENIED, message), requirement)
 
 
 def described(grant: Grant) -> str:

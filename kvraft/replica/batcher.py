@@ -452,7 +452,7 @@ class Batcher:
         denials: list[AccessDenial | None] = [None] * len(batch)
         for record in applied.audit:
             if record.is_denial and record.refused is not None:
-                denials[record.position] = AccessDenial(record.refused, record.need)
+                denials[record.position] = AccessDenial(record.refused, record.requirement)
         answers = zip(batch, applied.results, applied.revisions, denials, strict=True)
         for waiting, result, revision, denial in answers:
             forget(waiting)

@@ -172,15 +172,15 @@ class Credential(NamedTuple):
         return 0 if rights is None else rights.expires_unix_ms
 
     def denial(
-        self, machine: StateMachine, need: Requirement, unix_ms: UnixClock
+        self, machine: StateMachine, requirement: Requirement, unix_ms: UnixClock
     ) -> AccessDenial | None:
         """Return why the mode ON refuses a request with this credential, or None."""
         rights = self.rights(machine.access, unix_ms)
         if rights is None:
             return self.rejection(machine.access)
-        if isinstance(need, Grant):
-            return None if rights.allows(*need) else lacks(rights, need)
-        return need(machine, rights)
+        if isinstance(requirement, Grant):
+            return None if rights.allows(*requirement) else lacks(rights, requirement)
+        return requirement(machine, rights)
 
     def rejection(self, access: Access) -> AccessDenial:
         """Return the denial for this credential, given that it is not valid."""
@@ -239,13 +239,15 @@ class Permits(Generic[T]):
         self.unchecked: dict[T, None] = {}
         """The streams that a `review` has left for later. They must send nothing until then."""
 
-    def add(self, stream: T, permit: Permit, need: Requirement, machine: StateMachine) -> None:
+    def add(
+        self, stream: T, permit: Permit, requirement: Requirement, machine: StateMachine
+    ) -> None:
         """Track a stream that has passed its first check, which a dry run has reported already."""
-        self._streams[stream] = (permit, need)
+        self._streams[stream] = (permit, requirement)
         if digest := permit.credential.revocable_login:
             self._of_logins.setdefault(digest, set()).add(stream)
         if machine.access.mode is Mode.DRY_RUN:
-            if permit.credential.denial(machine, need, self._unix_ms) is not None:
+            if permit.credential.denial(machine, requirement, self._unix_ms) is not None:
                 self._reported.add(stream)
                 return
         elif machine.access.mode is Mode.OFF:
@@ -298,8 +300,8 @@ class Permits(Generic[T]):
                     self._check(stream, machine)
 
     def _check(self, stream: T, machine: StateMachine) -> None:
-        (credential, report), need = self._streams[stream]
-        denial = credential.denial(machine, need, self._unix_ms)
+        (credential, report), requirement = self._streams[stream]
+        denial = credential.denial(machine, requirement, self._unix_ms)
         if denial is None:
             if expires := credential.ends_unix_ms(machine.access):
                 self.expires_unix_ms = min(self.expires_unix_ms or expires, expires)
@@ -314,7 +316,7 @@ class Permits(Generic[T]):
 
 
 def all_of(grants: Iterable[Grant]) -> Check:
-    """Return the need of a request that needs several grants."""
+    """Return the requirement of a request that needs several grants."""
     needed = tuple(grants)
 
     def check(_machine: StateMachine, rights: Rights) -> AccessDenial | None:

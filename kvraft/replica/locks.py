@@ -486,9 +486,11 @@ class LockHub:
 
     def _track(self, waiter: Waiter) -> None:
         """Start to check a waiter's right. This node must have applied the waiter's request."""
-        need = all_of([Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names])
+        requirement = all_of(
+            [Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names]
+        )
         waiter.is_tracked = True
-        self._permits.add(waiter, waiter.permit, need, self._machine())
+        self._permits.add(waiter, waiter.permit, requirement, self._machine())
 
     def _revoke(self, waiter: Waiter, refused: Refused) -> None:
         """End a waiter's stream, unless it holds the lock. The store never grants its request."""

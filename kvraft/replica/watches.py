@@ -63,7 +63,7 @@ class WatchSpec:
             case Kind.RANGE:
                 return self.start <= key and (self.end is None or key < self.end)
 
-    def need(self) -> Grant:
+    def requirement(self) -> Grant:
         """Return the grant that the watch's client must have for as long as the watch is open."""
         match self.kind:
             case Kind.KEY:
@@ -174,7 +174,7 @@ class Topic:
     )
 
     def __init__(self, spec: WatchSpec) -> None:
-        self.spec, self.keys = spec, spec.need()
+        self.spec, self.keys = spec, spec.requirement()
         self.members = 0
         """Number of watches in this group, including those that are catching up on past events."""
         self.readers: dict[Watcher, None] = {}

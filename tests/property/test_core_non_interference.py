@@ -157,7 +157,7 @@ def reply(machine, command, result):
     parts = []
     for step in etcd_reads.steps(command, result):
         if isinstance(query := step.operation, EtcdRange):
-            read = etcd_reads.RangeRead(query.key, query.range_end, step.moment)
+            read = etcd_reads.RangeRead(query.key, query.range_end, step.point)
             while not read.is_done:
                 parts += machine.read_range(read)
             parts.append(read.count)

@@ -63,7 +63,7 @@ def check_reply(
     reads = []
     for step, (operation, _, _, entries) in zip(ours, expected, strict=True):
         if isinstance(operation, EtcdRange):
-            reads.append(CheckedRead(operation, step.moment, entries, report))
+            reads.append(CheckedRead(operation, step.point, entries, report))
         elif not isinstance(operation, EtcdTxn) and operation.prev_kv:
             rows = machine.previous(step)
             if rows is None:

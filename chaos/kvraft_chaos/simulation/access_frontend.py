@@ -156,10 +156,15 @@ class AccessFrontend:
         """Start a read of a key or a range."""
         served, context = self._call(node, secret)
         if isinstance(request, kv_pb2.GetRequest):
-            method, need = "Get", Grant.of_key(Verb.READ, request.key)
+            method, requirement = "Get", Grant.of_key(Verb.READ, request.key)
         else:
-            method, need = "List", Grant(Verb.READ, request.range.start, request.range.end or None)
-        asking = self._checks.begin(secret, f"{method} of {need}", [need], _rights_at(node))
+            method, requirement = (
+                "List",
+                Grant(Verb.READ, request.range.start, request.range.end or None),
+            )
+        asking = self._checks.begin(
+            secret, f"{method} of {requirement}", [requirement], _rights_at(node)
+        )
         handler = served.services.methods[f"/kvraft.v1.KVService/{method}"].handler
         is_local = request.revision or request.consistency == kv_pb2.CONSISTENCY_SERIALIZABLE
 

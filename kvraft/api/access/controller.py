@@ -15,7 +15,7 @@ from kvraft.api.access.audit import Audit, Value
 from kvraft.api.access.refusals import DeniedRequest, Refusals
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error
-from kvraft.api.common.needs import ANY_USER, PUBLIC, START
+from kvraft.api.common.requirements import ANY_USER, PUBLIC, START
 from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
 from kvraft.core.commands import Command, Outcome, Reason
 from kvraft.core.results import Refused
@@ -78,30 +78,37 @@ class AccessController:
         """Return the caller's rights in this node's present state, regardless of the mode."""
         return context.credential.rights(self.node.machine.access, self.node.unix_ms)
 
-    def would_refuse(self, context: RequestContext, need: Requirement) -> bool:
+    def would_refuse(self, context: RequestContext, requirement: Requirement) -> bool:
         """Return whether this node's present state refuses a request. Nothing is recorded."""
-        return self.mode is Mode.ON and self._denial(context, need) is not None
+        return self.mode is Mode.ON and self._denial(context, requirement) is not None
 
-    def check(self, context: RequestContext, need: Requirement) -> None:
+    def check(self, context: RequestContext, requirement: Requirement) -> None:
         """Raise CallError if this node's present state refuses a request. A dry run only records.
 
         The state must be current. Otherwise use `require`, which never refuses wrongly.
         """
         mode = self.mode
-        if mode is Mode.OFF or (denial := self._denial(context, need)) is None:
+        if mode is Mode.OFF or (denial := self._denial(context, requirement)) is None:
             return
         at, known = self._reported
-        if mode is Mode.ON or at != context.received_at or known is not need:
-            self._reported = (context.received_at, need)  # a call can check its need repeatedly
+        if mode is Mode.ON or at != context.received_at or known is not requirement:
+            self._reported = (
+                context.received_at,
+                requirement,
+            )  # a call can check its need repeatedly
             self.report(context, denial)
         if mode is Mode.ON:
             raise failure_error(access_failure(context, denial.refused))
 
-    def check_local(self, context: RequestContext, need: Requirement) -> None:
+    def check_local(self, context: RequestContext, requirement: Requirement) -> None:
         """Like `check`, for a read that no quorum has confirmed."""
-        self.check(context, need)
+        self.check(context, requirement)
         node = self.node
-        if self.mode is not Mode.ON or need in (ANY_USER, PUBLIC) or context.credential.is_recovery:
+        if (
+            self.mode is not Mode.ON
+            or requirement in (ANY_USER, PUBLIC)
+            or context.credential.is_recovery
+        ):
             return
         if node.cut_off_ms() >= STALE_RIGHTS_MS and not node.quorum_reachable():
             text = (
@@ -111,25 +118,25 @@ class AccessController:
             advice = "use another node, or this node's recovery token"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
-    async def require(self, context: RequestContext, need: Requirement) -> None:
+    async def require(self, context: RequestContext, requirement: Requirement) -> None:
         """Raise CallError unless the caller may make a call that needs no quorum by itself.
 
         A grant is checked against the current rights if a quorum confirms them promptly, and
         against this node's state otherwise, provided that the node has ever caught up.
         """
         node = self.node
-        is_exempt = need in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
+        is_exempt = requirement in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
         if not (is_exempt or node.serving.has_caught_up):
             if (failure := await self.catch_up()) is not None:
                 raise failure_error(not_caught_up(node.name, failure))
         elif node.machine.access.revision or self.mode is Mode.ON:
-            is_refused = self.would_refuse(context, need)
-            if is_refused or (isinstance(need, Grant) and node.quorum_reachable()):
+            is_refused = self.would_refuse(context, requirement)
+            if is_refused or (isinstance(requirement, Grant) and node.quorum_reachable()):
                 failure = await self.catch_up()
-                may_be_user = context.credential.proofs or need is PUBLIC  # such as a login
+                may_be_user = context.credential.proofs or requirement is PUBLIC  # such as a login
                 if failure is not None and is_refused and may_be_user:
                     raise failure_error(unverified(failure))
-        self.check(context, need)
+        self.check(context, requirement)
 
     async def catch_up(self) -> RequestFailure | None:
         """Wait briefly for the latest changes of rights. Return the error if that fails."""
@@ -166,7 +173,7 @@ class AccessController:
         where = (context.caller, context.method)
         self.refusals.add(
             DeniedRequest(
-                user, *where, refused.reason, refused.message, denial.need, is_dry_run, index
+                user, *where, refused.reason, refused.message, denial.requirement, is_dry_run, index
             )
         )
 
@@ -184,12 +191,12 @@ class AccessController:
             )
         return self.recovery._replace(is_recovery=True)
 
-    def _denial(self, context: RequestContext, need: Requirement) -> AccessDenial | None:
+    def _denial(self, context: RequestContext, requirement: Requirement) -> AccessDenial | None:
         if self.node.serving.is_locked and not context.credential.is_recovery:
             return LOCKED
-        if need is PUBLIC:
+        if requirement is PUBLIC:
             return None
-        return context.credential.denial(self.node.machine, need, self.node.unix_ms)
+        return context.credential.denial(self.node.machine, requirement, self.node.unix_ms)
 
 
 def access_failure(context: RequestContext, refused: Refused) -> RequestFailure:

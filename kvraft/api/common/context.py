@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import ADMIN
+from kvraft.api.common.requirements import ADMIN
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.credentials import ABSENT as ABSENT  # noqa: PLC0414 - for the frontends
 from kvraft.replica.credentials import Credential as Credential  # noqa: PLC0414
@@ -32,8 +32,8 @@ class RequestContext(NamedTuple):
     """The client's token, or else its certificate. The gateway judges it at each operation."""
     method: str = ""
     """The name of the method for the list of refusals, such as "KVService/Put"."""
-    need: Requirement = ADMIN
-    """What a read needs unless it states a need of its own; see `kvraft.api.common.needs`."""
+    requirement: Requirement = ADMIN
+    """The default requirement of a read; see `kvraft.api.common.requirements`."""
 
     def deadline(self, limits: ServiceLimits) -> float:
         """Return the time by which the node must respond, shortly before the client's deadline.

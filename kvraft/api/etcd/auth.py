@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode, invalid, status_error
-from kvraft.api.common.needs import ADMIN
+from kvraft.api.common.requirements import ADMIN
 from kvraft.api.etcd.errors import (
     BAD_MANAGEMENT,
     NO_ROLE,
@@ -67,7 +67,7 @@ _OF_ENABLING: Final[Mapping[Reason, Status]] = {
 
 
 class AuthService:
-    """Unless `kvraft.api.common.needs` says otherwise, a method's caller has ADMIN."""
+    """Unless `kvraft.api.common.requirements` says otherwise, a method's caller has ADMIN."""
 
     def __init__(self, calls: Calls, headers: Headers, logins: Logins) -> None:
         self._calls, self._gateway = calls, calls.gateway
@@ -77,8 +77,10 @@ class AuthService:
         self._headers.fill(response.header, self._gateway.revision)
         return response
 
-    async def _access(self, context: RequestContext, need: Requirement | None = None) -> Access:
-        return await self._calls.view(context, lambda state: state.access, need=need)
+    async def _access(
+        self, context: RequestContext, requirement: Requirement | None = None
+    ) -> Access:
+        return await self._calls.view(context, lambda state: state.access, requirement=requirement)
 
     async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
         result_of(await self._calls.submit(context, command), AccessResult)
@@ -210,10 +212,10 @@ class AuthService:
     async def UserGet(self, request: pb.AuthUserGetRequest, context: RequestContext) -> Any:
         """Return a user's roles, to an administrator or to that user."""
 
-        def need(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
+        def requirement(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
             return None if rights.is_admin or rights.user == request.name else lacks(rights, ADMIN)
 
-        access = await self._access(context, need)
+        access = await self._access(context, requirement)
         if (user := access.users.get(request.name)) is None:
             raise status_error(NO_USER, Reason.USER_NOT_FOUND)
         return self._with_header(pb.AuthUserGetResponse(roles=_shown(access, user.roles)))
@@ -266,13 +268,13 @@ class AuthService:
         A built-in role exists here only while a user has it, so that a script can add its own.
         """
 
-        def need(machine: StateMachine, rights: Rights) -> AccessDenial | None:
+        def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
             access = machine.access
             if rights.is_admin or _found(access, request.role) in access.users[rights.user].roles:
                 return None
             return lacks(rights, ADMIN)
 
-        access = await self._access(context, need)
+        access = await self._access(context, requirement)
         if (role := _found(access, request.role)) is None:
             raise status_error(NO_ROLE, Reason.ROLE_NOT_FOUND)
         permissions = permissions_of(access.grants_of(role))

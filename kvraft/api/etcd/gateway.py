@@ -64,14 +64,16 @@ class EtcdGateway(Gateway):
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
-        need: Requirement | None = None,
+        requirement: Requirement | None = None,
     ) -> None:
         """Start a read. A read with fences is linearizable, because a lagging node may not know yet
         that a lock has a new holder.
         """
         if context.metadata and (fences := self._admit(context)):
             locks = all_of(Grant.of_key(Verb.LOCK, fence.lock) for fence in fences)
-            state = partial(self._fenced_state, context, need or context.need, options, fences)
+            state = partial(
+                self._fenced_state, context, requirement or context.requirement, options, fences
+            )
             Gateway.read(
                 self, context, LINEARIZABLE, lambda get: done(partial(state, get)), reads, locks
             )
@@ -80,7 +82,7 @@ class EtcdGateway(Gateway):
             options = options._replace(
                 min_revision=max(options.min_revision, self._retries.revision)
             )
-        Gateway.read(self, context, options, done, reads, need)
+        Gateway.read(self, context, options, done, reads, requirement)
 
     def admitting(self, handler: Handler) -> Handler:
         """Wrap a handler so that the call's metadata is checked, whatever the handler does."""
@@ -129,18 +131,18 @@ class EtcdGateway(Gateway):
     def _fenced_state(  # noqa: PLR0917 - `read` binds all but the last
         self,
         context: RequestContext,
-        need: Requirement,
+        requirement: Requirement,
         options: ReadOptions,
         fences: tuple[Fence, ...],
         confirmed: GetState,
-        own_need: Requirement | None = None,
+        own_requirement: Requirement | None = None,
     ) -> StateMachine:
         machine = confirmed()
         for fence in fences:
             if not machine.holds(fence.lock, fence.token):
                 text = f"token {fence.token} of lock {shown(fence.lock)} is not valid"
                 raise CallError(Reason.STALE_FENCE, Outcome.NOT_APPLIED, text)
-        return self._state(context, need, options, None, own_need)
+        return self._state(context, requirement, options, None, own_requirement)
 
 
 def _no_leader() -> CallError:

@@ -88,19 +88,19 @@ class KeyValueService:
     def range(self, request: kv_pb2.RangeRequest) -> ReadCall[kv_pb2.RangeResponse]:
         key, fields = request.key, len(request.ListFields())
         if key and fields == 1:
-            need = Grant(Verb.READ, key, key + b"\0")
-            return ReadCall(partial(self._write_key, key), LINEARIZABLE, need)
+            requirement = Grant(Verb.READ, key, key + b"\0")
+            return ReadCall(partial(self._write_key, key), LINEARIZABLE, requirement)
         check_range(request)
-        need = Grant(Verb.READ, *bounds(key, request.range_end))
+        requirement = Grant(Verb.READ, *bounds(key, request.range_end))
         if fields == 2 and request.serializable:
-            return ReadCall(partial(self._write_key, key), _options_of(request), need)
+            return ReadCall(partial(self._write_key, key), _options_of(request), requirement)
 
         def build(space: Workspace) -> Building:
             response = kv_pb2.RangeResponse()
             self._fill(response.header, space.machine.revision)
             return build_range(space, request, point_of(request, space.machine), response)
 
-        return self._long_read(build, _options_of(request), need)
+        return self._long_read(build, _options_of(request), requirement)
 
     def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, machine: StateMachine) -> None:
         """Answer the most frequent read: the current value of one key."""
@@ -110,9 +110,11 @@ class KeyValueService:
             add_rows(response.kvs.add, ((key, found[1:6]),))
 
     def _long_read(
-        self, build: Callable[[Workspace], Building], options: ReadOptions, need: Requirement
+        self, build: Callable[[Workspace], Building], options: ReadOptions, requirement: Requirement
     ) -> ReadCall[Any]:
-        return long_read(LongResponse(partial(_restarting, build), self._limits), options, need)
+        return long_read(
+            LongResponse(partial(_restarting, build), self._limits), options, requirement
+        )
 
     async def RangeStream(
         self,
@@ -126,9 +128,9 @@ class KeyValueService:
             raise status_error(_SORTED_STREAM)
         if has_filters(request):
             raise status_error(_FILTERED_STREAM)
-        need = Grant(Verb.READ, *bounds(request.key, request.range_end))
+        requirement = Grant(Verb.READ, *bounds(request.key, request.range_end))
         response = LongResponse(partial(self._build_stream, request), self._limits)
-        work = long_read(response, _options_of(request), need)
+        work = long_read(response, _options_of(request), requirement)
         await self._calls.stream(context, work, kv_pb2.RangeStreamResponse, send)
 
     def _build_stream(self, request: kv_pb2.RangeRequest, space: Workspace) -> Building:

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, invalid, refused_error
-from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import LINEARIZABLE
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
@@ -96,8 +96,8 @@ class LeaseService:
                 response.grantedTTL = _seconds(lease.ttl_ms)
                 response.keys.extend(lease.keys)
 
-        need = partial(lease_denial, lease_id) if with_keys else ANY_USER
-        return ReadCall(write, LINEARIZABLE, need)
+        requirement = partial(lease_denial, lease_id) if with_keys else ANY_USER
+        return ReadCall(write, LINEARIZABLE, requirement)
 
     def leases(self, _: lease_pb2.LeaseLeasesRequest) -> ReadCall[lease_pb2.LeaseLeasesResponse]:
         """List the granted leases in the order in which they expire.
@@ -106,7 +106,7 @@ class LeaseService:
         """
         after, size = 0, self._calls.limits.lease_page
 
-        def need(machine: StateMachine, rights: Rights) -> AccessDenial | None:
+        def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
             """Check the next page, and shorten it to bound the number of keys in one step."""
             nonlocal size
             if sees_all_keys(rights):
@@ -139,7 +139,7 @@ class LeaseService:
                 response.leases.add(ID=lease_id)
             return response
 
-        return long_read(LongResponse(build, self._calls.limits), LINEARIZABLE, need)
+        return long_read(LongResponse(build, self._calls.limits), LINEARIZABLE, requirement)
 
     def _write_grant(
         self, response: lease_pb2.LeaseGrantResponse, answer: Answer | RequestFailure

@@ -8,8 +8,8 @@ from typing import Any, Final, NoReturn
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
-from kvraft.api.common.needs import OPERATE
 from kvraft.api.common.requests import ReadOptions
+from kvraft.api.common.requirements import OPERATE
 from kvraft.api.etcd.errors import etcd_status, unimplemented
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.execution.calls import Calls, Send, granted
@@ -84,8 +84,8 @@ class MaintenanceService:
 
     async def Alarm(self, request: maintenance_pb2.AlarmRequest, context: RequestContext) -> Any:
         """List the alarms. An alarm is a condition of the store, so no request can change it."""
-        need = None if request.action == request.GET else OPERATE
-        await self._calls.view(context, lambda _: None, need=need)
+        requirement = None if request.action == request.GET else OPERATE
+        await self._calls.view(context, lambda _: None, requirement=requirement)
         response, active = maintenance_pb2.AlarmResponse(), self._alarms(self._node.status())
         named = [each for each in active if each.alarm == request.alarm]
         if request.action == request.GET:
@@ -113,7 +113,9 @@ class MaintenanceService:
         await self._gateway.catch_up(context)
         revision = request.revision if request.revision > 0 else self._gateway.revision
         response = LongResponse(partial(self._build_hash, revision), self._calls.limits)
-        return await self._calls.run(context, long_read(response, LOCAL, context.need), object)
+        return await self._calls.run(
+            context, long_read(response, LOCAL, context.requirement), object
+        )
 
     def _build_hash(self, revision: int, space: Workspace) -> Building:
         """Compute the CRC-32 of all keys at a revision."""

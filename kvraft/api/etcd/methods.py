@@ -7,7 +7,15 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from kvraft.api.common.context import FENCE_KEY
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP, OPERATE, PER_REQUEST, PUBLIC, Unchecked
+from kvraft.api.common.requirements import (
+    ADMIN,
+    ANY_USER,
+    BACKUP,
+    OPERATE,
+    PER_REQUEST,
+    PUBLIC,
+    Unchecked,
+)
 from kvraft.api.etcd.auth import AuthService
 from kvraft.api.etcd.cluster import ClusterService
 from kvraft.api.etcd.elections import ElectionService

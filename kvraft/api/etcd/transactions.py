@@ -221,7 +221,7 @@ def _build_operation(
     step = next(steps)
     if isinstance(step.operation, EtcdRange):
         into.response_range.header.revision = step.revision
-        building = build_range(space, request.request_range, step.moment, into.response_range)
+        building = build_range(space, request.request_range, step.point, into.response_range)
         return into.RESPONSE_RANGE_FIELD_NUMBER, building
     if isinstance(step.operation, EtcdPut):
         into.response_put.header.revision = step.revision

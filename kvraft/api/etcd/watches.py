@@ -162,7 +162,7 @@ class WatchStream:
         gateway, spec = self._gateway, creation.spec
         progress_ms = self._calls.limits.etcd_progress_ms if creation.progress_notify else None
         if start < gateway.oldest_etcd_watch:
-            await gateway.access_controller.require(self._context, spec.need())
+            await gateway.access_controller.require(self._context, spec.requirement())
             gateway.note_missed(start)
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, "the start is compacted")
         notify = partial(self._on_news, watch_id)

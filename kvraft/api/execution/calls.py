@@ -90,15 +90,17 @@ class Calls:
         view: Callable[[StateMachine], T],
         options: ReadOptions = LINEARIZABLE,
         *,
-        need: Requirement | None = None,
+        requirement: Requirement | None = None,
     ) -> T:
-        """Run a read, and return `view(state)`. `need` defaults to the need in the context."""
+        """Run a read, and return `view(state)`. `requirement` defaults to that of the context."""
         found: list[T] = []
 
         def write(_response: object, state: StateMachine) -> None:
             found.append(view(state))
 
-        await self.run(context, ReadCall(write, options, need or context.need), object)
+        await self.run(
+            context, ReadCall(write, options, requirement or context.requirement), object
+        )
         return found[0]
 
     def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> "asyncio.Task[None]":

@@ -11,8 +11,8 @@ from typing import Any, Generic, TypeVar
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
-from kvraft.api.common.needs import ADMIN, PUBLIC
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.common.requirements import ADMIN, PUBLIC
 from kvraft.api.execution.gateway import Gateway, GetState
 from kvraft.api.execution.long_responses import LongResponse, SliceQueue
 from kvraft.api.execution.traffic import OK, end_of, log_index
@@ -45,7 +45,7 @@ class ReadCall(Generic[Into]):
     write: Callable[[Into, StateMachine], LongResponse | None]
     """Fills in the response, or returns a long response that replaces it."""
     options: ReadOptions = LINEARIZABLE
-    need: Requirement = ADMIN
+    requirement: Requirement = ADMIN
     """What the caller needs in the state that `write` gets."""
 
 
@@ -62,9 +62,11 @@ UnaryCall = CommandCall[Into] | ReadCall[Into]
 Call = CommandCall[Any] | ReadCall[Any] | AcquireCall[Any]
 
 
-def long_read(response: LongResponse, options: ReadOptions, need: Requirement) -> ReadCall[Any]:
+def long_read(
+    response: LongResponse, options: ReadOptions, requirement: Requirement
+) -> ReadCall[Any]:
     """Return a read whose response is always a long response."""
-    return ReadCall(lambda _response, _machine: response, options, need)
+    return ReadCall(lambda _response, _machine: response, options, requirement)
 
 
 # -- Running a call
@@ -118,18 +120,18 @@ class Execution:
             if isinstance(work, CommandCall):
                 self._pending = gateway.submit(self.context, work.command, self.finish)
             elif isinstance(work, ReadCall):
-                gateway.read(self.context, work.options, self.finish, 1, work.need)
+                gateway.read(self.context, work.options, self.finish, 1, work.requirement)
             elif work is not None:
                 self.outcome = gateway.acquire(self.context, work.command, self._notify)
         except CallError as error:
             self.fail(error)
 
     def start_reads(
-        self, reads: Sequence["Execution"], options: ReadOptions, need: Requirement
+        self, reads: Sequence["Execution"], options: ReadOptions, requirement: Requirement
     ) -> None:
         """Start reads that have this call's context, with one read barrier for all of them.
 
-        The need of each read is still checked before its response is built.
+        The requirement of each read is still checked before its response is built.
         """
 
         def finish(outcome: GetState | CallError) -> None:
@@ -137,7 +139,7 @@ class Execution:
                 each.finish(outcome)
 
         try:
-            self._gateway.read(self.context, options, finish, len(reads), need)
+            self._gateway.read(self.context, options, finish, len(reads), requirement)
         except CallError as error:
             finish(error.with_traceback(None))
 
@@ -169,7 +171,7 @@ class Execution:
             if isinstance(work, CommandCall):
                 long = work.write(into, outcome)
             elif isinstance(work, ReadCall):
-                long = work.write(into, outcome(work.need))
+                long = work.write(into, outcome(work.requirement))
             else:
                 return self._report(work, into, outcome)
             if long is not None:
@@ -192,7 +194,7 @@ class Execution:
     def _begin(self, long: LongResponse) -> Any:
         self.long = long
         if isinstance(self.work, ReadCall):
-            long.begin(partial(self.outcome, self.work.need), self._slices, self._notify)
+            long.begin(partial(self.outcome, self.work.requirement), self._slices, self._notify)
             return self._continue(long)
 
         def begin(get_state: GetState) -> None:

@@ -4,7 +4,7 @@ Each operation takes the request context, and raises CallError if the request ca
 delivers each result exactly once, through a callback, which avoids one asyncio task per request.
 
 Every operation is subject to access control. `apply` authorizes a command, a watch needs READ on
-its keys, and a read states its need (`kvraft.api.common.needs`).
+its keys, and a read states its requirement (`kvraft.api.common.requirements`).
 """
 
 import asyncio
@@ -19,8 +19,8 @@ from kvraft.api.access.controller import AccessController, Attempts, Submission,
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import PUBLIC
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
+from kvraft.api.common.requirements import PUBLIC
 from kvraft.core.access import Owner
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason, Release, Request
@@ -57,10 +57,10 @@ def _settle(future: "asyncio.Future[T]", outcome: T) -> None:
 
 
 class GetState(Protocol):
-    def __call__(self, need: Requirement | None = None, /) -> StateMachine:
+    def __call__(self, requirement: Requirement | None = None, /) -> StateMachine:
         """Return the state machine for an immediate read, or raise the read's error.
 
-        Each call checks the caller's rights in that state. `need` replaces the read's own need.
+        Each call checks the caller's rights in that state. `requirement` replaces the read's own.
         """
 
 
@@ -169,17 +169,17 @@ class Gateway:
         options: ReadOptions,
         done: Callable[[GetState], None],
         reads: int = 1,
-        need: Requirement | None = None,
+        requirement: Requirement | None = None,
     ) -> None:
         """Call `done` as soon as the local state is fresh enough for the requested consistency.
 
         `reads` is the number of client reads that share the callback. Serializable reads and reads
-        at a past revision need no quorum once the node may serve its local state. `need` defaults
-        to the need in the context.
+        at a past revision need no quorum once the node may serve its local state. `requirement`
+        defaults to that of the context.
         """
-        deadline, need = context.deadline(self._limits), need or context.need
-        if options is not LINEARIZABLE and self._is_local(context, need, options):
-            done(partial(self._state, context, need, options, None))
+        deadline, requirement = context.deadline(self._limits), requirement or context.requirement
+        if options is not LINEARIZABLE and self._is_local(context, requirement, options):
+            done(partial(self._state, context, requirement, options, None))
             return
         asked_at = self.now()
 
@@ -188,14 +188,16 @@ class Gateway:
                 self._confirmed_at = max(self._confirmed_at, asked_at)
             elif options is not LINEARIZABLE and not self._serves_locally():
                 failure = not_caught_up(self._node.name, failure)
-            done(partial(self._state, context, need, options, failure))
+            done(partial(self._state, context, requirement, options, failure))
 
         self._attempts.read_barrier(deadline, confirmed, reads)
 
-    async def _wait(self, context: RequestContext, options: ReadOptions, need: Requirement) -> None:
+    async def _wait(
+        self, context: RequestContext, options: ReadOptions, requirement: Requirement
+    ) -> None:
         """Wait until the state is fresh enough for a read; raise CallError if the read fails."""
         get_state: GetState = await future_of(
-            lambda done: self.read(context, options, done, 1, need)
+            lambda done: self.read(context, options, done, 1, requirement)
         )
         get_state()
 
@@ -228,13 +230,13 @@ class Gateway:
 
         The watch ends as soon as the caller may no longer read all of its keys.
         """
-        need, permit = spec.need(), self.access_controller.permit(context)
+        requirement, permit = spec.requirement(), self.access_controller.permit(context)
         if start is None:
-            await self._wait(context, LINEARIZABLE, need)
+            await self._wait(context, LINEARIZABLE, requirement)
         else:
             await self.until_serving(context)
-            await self.access_controller.require(context, need)
-            self.access_controller.check_local(context, need)
+            await self.access_controller.require(context, requirement)
+            self.access_controller.check_local(context, requirement)
         outcome = self._node.watches.open(spec, start, progress_ms, notify, permit)
         if isinstance(outcome, RequestFailure):
             raise failure_error(outcome)
@@ -342,14 +344,16 @@ class Gateway:
         """Return an upper bound on the staleness of this node's state; infinite if unknown."""
         return (self.now() - self._confirmed_at) * 1000
 
-    def _is_local(self, context: RequestContext, need: Requirement, options: ReadOptions) -> bool:
+    def _is_local(
+        self, context: RequestContext, requirement: Requirement, options: ReadOptions
+    ) -> bool:
         """Return whether the local state can serve a read without a read barrier."""
         if not self._serves_locally():
             return False
         machine, mode = self._node.machine, self._serving.mode
         if machine.revision < max(options.min_revision, options.revision or 0):
             return False  # this node may be lagging, so check with a read barrier
-        if mode is not _OFF and self.access_controller.would_refuse(context, need):
+        if mode is not _OFF and self.access_controller.would_refuse(context, requirement):
             return False  # the same applies to rights
         if options.revision is not None:  # the data cannot be stale, but the rights can
             return mode is not Mode.ON or options.serializable or not self._node.quorum_reachable()
@@ -359,10 +363,10 @@ class Gateway:
     def _state(
         self,
         context: RequestContext,
-        need: Requirement,
+        requirement: Requirement,
         options: ReadOptions,
         failure: RequestFailure | None,
-        own_need: Requirement | None = None,
+        own_requirement: Requirement | None = None,
     ) -> StateMachine:
         if failure is not None:
             raise failure_error(failure)
@@ -370,7 +374,7 @@ class Gateway:
         if self._serving.mode is not _OFF:
             controller = self.access_controller
             check = controller.check if options is LINEARIZABLE else controller.check_local
-            check(context, own_need or need)
+            check(context, own_requirement or requirement)
         if options is LINEARIZABLE:
             return machine
         at = machine.revision

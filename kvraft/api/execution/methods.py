@@ -16,8 +16,8 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.common.errors import CallError, Status, StatusCode, translate
-from kvraft.api.common.needs import PER_REQUEST, Unchecked
 from kvraft.api.common.requests import Unreadable
+from kvraft.api.common.requirements import PER_REQUEST, Unchecked
 from kvraft.api.execution.gateway import Handler
 from kvraft.api.execution.unary import DataMethod
 from kvraft.replica.credentials import Requirement

@@ -8,8 +8,8 @@ from google.protobuf.message import Message
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, invalid, require
-from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP
 from kvraft.api.common.requests import identity_of, no_choice
+from kvraft.api.common.requirements import ADMIN, ANY_USER, BACKUP
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.executor import CommandCall, ReadCall
 from kvraft.api.native.access_messages import (
@@ -233,14 +233,14 @@ class AccessService:
         return ReadCall(write)
 
     def check_access(self, request: pb.CheckAccessRequest) -> ReadCall[pb.CheckAccessResponse]:
-        need = grant_of(request.right)
-        require(access_refusal(SetRole(request.user or "?", (need,)), self.calls.requests))
+        requirement = grant_of(request.right)
+        require(access_refusal(SetRole(request.user or "?", (requirement,)), self.calls.requests))
 
         def write(response: pb.CheckAccessResponse, machine: StateMachine) -> None:
             if (user := machine.access.users.get(request.user)) is None:
                 text = f"user {request.user!a} does not exist"
                 raise CallError(Reason.USER_NOT_FOUND, Outcome.NOT_APPLIED, text)
-            _fill_check(self._with_header(response), machine.access, user, need)
+            _fill_check(self._with_header(response), machine.access, user, requirement)
 
         return ReadCall(write)
 
@@ -413,22 +413,26 @@ def _new_grants(role: str, given: Sequence[pb.AccessGrant]) -> tuple[Grant, ...]
     return grants_of(given)
 
 
-def _fill_check(response: pb.CheckAccessResponse, access: Access, user: User, need: Grant) -> None:
+def _fill_check(
+    response: pb.CheckAccessResponse, access: Access, user: User, requirement: Grant
+) -> None:
     if not user.enabled:
         response.message = f"user {user.name!r} is disabled"
-    elif (missing := access.rights_of(user).missing(need)) is not None:
+    elif (missing := access.rights_of(user).missing(requirement)) is not None:
         response.message = f"user {user.name!r} lacks the right {described(missing)}"
     else:
         response.allowed = True
         for role in user.roles:
-            if grants := [each for each in access.grants_of(role) if _contributes(each, need)]:
+            if grants := [
+                each for each in access.grants_of(role) if _contributes(each, requirement)
+            ]:
                 response.roles.append(role_message(role, grants))
 
 
-def _contributes(grant: Grant, need: Grant) -> bool:
+def _contributes(grant: Grant, requirement: Grant) -> bool:
     """Return whether a grant covers a part of a needed right."""
-    starts_in_time = need.end is None or grant.start < need.end
-    ends_late_enough = grant.end is None or need.start < grant.end
+    starts_in_time = requirement.end is None or grant.start < requirement.end
+    ends_late_enough = grant.end is None or requirement.start < grant.end
     return grant.verb is Verb.ADMIN or (
-        grant.verb is need.verb and starts_in_time and ends_late_enough
+        grant.verb is requirement.verb and starts_in_time and ends_late_enough
     )

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 
 from kvraft.api.common.errors import invalid, require
-from kvraft.api.common.needs import BACKUP
 from kvraft.api.common.requests import no_choice
+from kvraft.api.common.requirements import BACKUP
 from kvraft.core.access import BUILT_IN_ROLES, Credential, User
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.core.field_checks import too_many

@@ -65,9 +65,9 @@ class BacklogService:
             return response
 
         # After the first read barrier, the node has every record that was written before the call.
-        await self.calls.view(context, lambda _machine: None, need=wanted.need)
+        await self.calls.view(context, lambda _machine: None, requirement=wanted.requirement)
         await self._index.catch_up()
-        return await self.calls.view(context, fill, need=wanted.need)
+        return await self.calls.view(context, fill, requirement=wanted.requirement)
 
 
 def _add_run(

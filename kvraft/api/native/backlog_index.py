@@ -87,7 +87,7 @@ class BacklogIndex:
         self._running: OrderedDict[bytes, Fence] = OrderedDict()
         """The runs in progress, in the order in which their locks are checked."""
         self._seen = HistoryPoint(0)
-        """The moment up to which the history has been followed."""
+        """The point up to which the history has been followed."""
         self._unread: bytes | None = b""
         """The first key whose name has not been read yet; None if all have been."""
         self._scheduler, self._job = scheduler, Job(scheduler, Priority.BACKGROUND, self._step)

@@ -10,8 +10,8 @@ from typing import Final, Protocol, TypeVar
 from kvraft.api.access.audit import Audit
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, invalid
-from kvraft.api.common.needs import Visibility
 from kvraft.api.common.requests import identified, page_limit, require_understood
+from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, granted
 from kvraft.api.native.locks import fill_place
 from kvraft.api.native.member_watches import MemberWatches
@@ -451,7 +451,7 @@ class ClusterService:
                 )
             return response
 
-        return await self.calls.view(context, view, need=visible)
+        return await self.calls.view(context, view, requirement=visible)
 
     async def GuardPrefix(
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
@@ -482,7 +482,7 @@ class ClusterService:
                 response.guards.add(prefix=each.prefix, lock=each.lock, per_key=per_key)
             return response
 
-        return await self.calls.view(context, view, need=visible)
+        return await self.calls.view(context, view, requirement=visible)
 
     async def Contention(
         self, request: cluster_pb2.ContentionRequest, context: RequestContext

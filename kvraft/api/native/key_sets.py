@@ -24,7 +24,7 @@ class KeySet:
             Grant(Verb.READ, each.start, each.end if each.HasField("end") else None)
             for each in ranges
         ]
-        self.need = all_of(grants)
+        self.requirement = all_of(grants)
         """The right to read all of the keys."""
         for _, start, end in grants:
             require(range_refusal(start, end, limits))

@@ -372,10 +372,10 @@ class KeyValueService:
             if found is not None:
                 fill_entry(response.entry, found)
 
-        need = Grant(Verb.READ, key, key + b"\0")
+        requirement = Grant(Verb.READ, key, key + b"\0")
         if options.revision is None:
-            return ReadCall(write, options, need)
-        past = PageRead(key, need.end, options.revision, limit=1, max_bytes=1)
+            return ReadCall(write, options, requirement)
+        past = PageRead(key, requirement.end, options.revision, limit=1, max_bytes=1)
 
         def build(space: Workspace) -> Building:
             response = kv_pb2.GetResponse()
@@ -384,7 +384,7 @@ class KeyValueService:
                 fill_entry(response.entry, found)
             return response
 
-        return long_read(LongResponse(build, self.calls.limits), options, need)
+        return long_read(LongResponse(build, self.calls.limits), options, requirement)
 
     def list(self, request: kv_pb2.ListRequest) -> ReadCall[kv_pb2.ListResponse]:
         limits = self._limits
@@ -413,10 +413,10 @@ class KeyValueService:
 
         # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
         is_empty = span.end is not None and span.start >= span.end
-        need = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
+        requirement = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
         at = options.revision
         if at is None:
-            return ReadCall(write, options, need)
+            return ReadCall(write, options, requirement)
         past = PageRead(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
 
         def build(space: Workspace) -> Building:
@@ -425,7 +425,7 @@ class KeyValueService:
             response.more = past.more
             return (yield from _with_entries(response, past.entries))
 
-        return long_read(LongResponse(build, self.calls.limits), options, need)
+        return long_read(LongResponse(build, self.calls.limits), options, requirement)
 
     def _read_past(
         self, space: Workspace, past: PageRead, header: kv_pb2.ResponseHeader

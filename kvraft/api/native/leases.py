@@ -11,8 +11,8 @@ from typing import Any
 from kvraft.api.common.buffers import CALL_BYTES, Unanswered
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, require
-from kvraft.api.common.needs import ANY_USER, Visibility
 from kvraft.api.common.requests import LINEARIZABLE, Unreadable, identified, least, page_limit
+from kvraft.api.common.requirements import ANY_USER, Visibility
 from kvraft.api.execution.calls import Calls, OpenStreams, Send
 from kvraft.api.execution.executor import CommandCall, Execution, ReadCall, long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace

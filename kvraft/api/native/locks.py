@@ -7,7 +7,6 @@ from typing import Any, Final, cast
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import require
-from kvraft.api.common.needs import Visibility
 from kvraft.api.common.requests import (
     LINEARIZABLE,
     identified,
@@ -15,6 +14,7 @@ from kvraft.api.common.requests import (
     page_limit,
     require_understood,
 )
+from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
 from kvraft.core.access_commands import Grant, Verb

@@ -8,7 +8,7 @@ from kvraft.api.access.passwords import Passwords
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error, refused_error
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import PUBLIC
+from kvraft.api.common.requirements import PUBLIC
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core.access import Access
@@ -49,7 +49,7 @@ class Logins:
         """
         self._on_password(context.caller)
         gateway = calls.gateway
-        access = await calls.view(context, lambda state: state.access, need=PUBLIC)
+        access = await calls.view(context, lambda state: state.access, requirement=PUBLIC)
         # An unknown name is not logged, because it may be a password in the wrong field.
         record = partial(
             gateway.access_controller.audit.record,

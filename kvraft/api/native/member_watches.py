@@ -9,7 +9,7 @@ from typing import Final
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.calls import Send
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core.commands import Outcome, Reason

@@ -5,7 +5,15 @@ from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor
 
-from kvraft.api.common.needs import ADMIN, ANY_USER, BACKUP, OPERATE, PER_REQUEST, PUBLIC, START
+from kvraft.api.common.requirements import (
+    ADMIN,
+    ANY_USER,
+    BACKUP,
+    OPERATE,
+    PER_REQUEST,
+    PUBLIC,
+    START,
+)
 from kvraft.api.execution.methods import (
     READ,
     STREAM,

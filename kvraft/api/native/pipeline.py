@@ -24,8 +24,8 @@ from kvraft.api.common.errors import (
     require,
     status_of,
 )
-from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, Unreadable
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.calls import Calls, OpenStreams, Send
 from kvraft.api.execution.executor import (
     AcquireCall,
@@ -60,7 +60,8 @@ REPLY_STEP_BYTES = 4 << 10
 """A stream asks the scheduler whether it may continue after each such amount of replies."""
 _Reads = dict[tuple[ReadOptions, RequestContext, Requirement | None], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier. While access control
-is on, reads that could do without a barrier are also grouped by need, because a refusal takes one.
+is on, reads that could do without a barrier are also grouped by requirement, because a refusal
+takes one.
 """
 
 
@@ -99,8 +100,8 @@ class _Call(Execution):
 
 
 def _start_reads(reads: _Reads) -> None:
-    for (options, _, need), group in reads.items():
-        group[0].start_reads(group, options, need or ANY_USER)
+    for (options, _, requirement), group in reads.items():
+        group[0].start_reads(group, options, requirement or ANY_USER)
     reads.clear()
 
 
@@ -320,8 +321,8 @@ class PipelineStream:
             is_shared = (
                 work.options is LINEARIZABLE or self._gateway.access_controller.mode is not Mode.ON
             )
-            need = None if is_shared else work.need
-            reads.setdefault((work.options, call.context, need), []).append(call)
+            requirement = None if is_shared else work.requirement
+            reads.setdefault((work.options, call.context, requirement), []).append(call)
             return
         if isinstance(work, AcquireCall):
             self._followed[call.call_id] = call

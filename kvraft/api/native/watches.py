@@ -161,7 +161,7 @@ class WatchService:
                 response.next.revision = rest
             return response
 
-        return await self.calls.view(context, page, need=wanted.need)
+        return await self.calls.view(context, page, requirement=wanted.requirement)
 
     def _response(self, message: Message, *, previous: bool) -> bytes:
         end = watch_pb2.WatchResponse(revision=message.revision)

@@ -8,8 +8,8 @@ from grpc_health.v1 import health_pb2
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import Status, StatusCode, status_error
-from kvraft.api.common.needs import ANY_USER, PROBE
 from kvraft.api.common.requests import decoded
+from kvraft.api.common.requirements import ANY_USER, PROBE
 from kvraft.api.execution.calls import Send
 from kvraft.api.execution.methods import STREAM, TASK, Method, MethodSpec, path_of
 from kvraft.api.services import SERVICES, Services

@@ -12,7 +12,7 @@ from pathlib import PurePath
 from typing import Final
 
 from kvraft.api.common.errors import CallError
-from kvraft.api.common.needs import ANY_USER
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.methods import HTTP_PREFIXES as ETCD_PREFIXES
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus

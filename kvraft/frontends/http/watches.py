@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
-from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import ReadOptions
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.services import Services
 from kvraft.core.access_commands import Grant, Verb
 from kvraft.frontends.http.calls import (
@@ -76,7 +76,7 @@ class Watches:
         calls = self._services.calls
         if revision > calls.gateway.revision:  # this node may lag, so ask the leader
             options = ReadOptions(revision=revision)
-            await calls.view(self._context(request), lambda _: None, options, need=ANY_USER)
+            await calls.view(self._context(request), lambda _: None, options, requirement=ANY_USER)
 
     def _context(self, request: Request) -> RequestContext:
         return self._rpcs.context(request, None, self._services.methods[WATCH].name)
@@ -88,9 +88,9 @@ class Watches:
         """
         await self._require_seen(request, after)
         controller, context = self._services.access_controller, self._context(request)
-        if controller.would_refuse(context, need := Grant.of_key(Verb.READ, key)):
+        if controller.would_refuse(context, requirement := Grant.of_key(Verb.READ, key)):
             # A short wait could end before the watch's check.
-            await controller.require(context, need)
+            await controller.require(context, requirement)
         through = after
 
         async def see(data: bytes) -> None:

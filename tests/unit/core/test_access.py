@@ -232,7 +232,7 @@ def test_a_permission_is_replaced_and_a_deleted_role_is_taken_from_its_users():
     assert [machine.access.denial(BOB, it) is None for it in (read, write)] == [True, False]
     by(machine, ADA, DeleteRole("b"), SetRole("b", (read,)))
     assert machine.access.users["bob"].roles == ()
-    assert machine.access.denial(BOB, read).need == read
+    assert machine.access.denial(BOB, read).requirement == read
 
 
 def test_the_last_admin_cannot_lose_its_custom_role():

@@ -293,7 +293,7 @@ def test_a_node_has_no_rights_to_data():
 def test_a_wrapped_member_list_never_takes_effect(mode):
     machine, wanted = with_users(mode), Configure(1, (Peer("n1"),))
     assert machine.denial(As(ADA, wanted)) is None
-    assert machine.denial(As(ALICE, wanted)).need == Grant(Verb.OPERATE)
+    assert machine.denial(As(ALICE, wanted)).requirement == Grant(Verb.OPERATE)
     assert reason(by(machine, ADA, wanted)) is Reason.INVALID
     assert len(machine.members) == 3
 
@@ -346,7 +346,9 @@ def test_everything_is_allowed_before_the_switch_and_a_dry_run_reports_it(mode):
     results = apply(machine, put, As(ALICE, put), As(BOB, put), As(ANONYMOUS, put))
     assert [each.entry.version for each in results] == [1, 2, 3, 4]
     assert [each.user for each in machine.changes] == ["", "alice", "bob", ""]
-    reported = [(it.position, it.refused.reason, it.need, it.is_dry_run) for it in machine.audit]
+    reported = [
+        (it.position, it.refused.reason, it.requirement, it.is_dry_run) for it in machine.audit
+    ]
     lacking = Grant.of_key(Verb.WRITE, b"b/1")
     expected = [(0, UNKNOWN, None, True), (1, DENIED, lacking, True), (3, UNKNOWN, None, True)]
     assert reported == ([] if mode is Mode.OFF else expected)

@@ -42,7 +42,7 @@ def test_the_steps_give_what_each_operation_saw():
     assert [step.operation for step in ran] == [txn, *txn.success[:4], *inner.failure, new, old]
     assert [step.outcome for step in ran] == [1, 0, 0, 1, 0, 2, 0, 1, 0]
     assert [step.revision for step in ran] == [5, 5, 5, 6, 6, 6, 6, 6, 6]
-    seen = [values(rows_of(machine, b"\0", b"\0", ran[index].moment)) for index in (2, 6, 8)]
+    seen = [values(rows_of(machine, b"\0", b"\0", ran[index].point)) for index in (2, 6, 8)]
     assert seen == [{b"a": b"1", b"b": b"2", b"c": b"3"}, {b"a": b"4"}, {b"a": b"0"}]
     replaced = [values(machine.previous(ran[index])) for index in (1, 3, 5, 7)]
     assert replaced == [{}, {b"a": b"1"}, {b"b": b"2", b"c": b"3"}, {}]

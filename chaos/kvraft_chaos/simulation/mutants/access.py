@@ -152,15 +152,15 @@ def read_checked_against_older_rights() -> Patch:
     read = Gateway.read
 
     def checked_early(self: Gateway, context: Any, *given: Any) -> None:
-        options, done, reads, need = given
-        if self.access_controller.would_refuse(context, need or context.need):
+        options, done, reads, requirement = given
+        if self.access_controller.would_refuse(context, requirement or context.requirement):
             read(self, context, *given)
             return
 
         def unchecked(get_state: Any) -> None:
             done(lambda *_: get_state(lambda *_: None))
 
-        read(self, context, options, unchecked, reads, need)
+        read(self, context, options, unchecked, reads, requirement)
 
     return replaced(Gateway, "read", checked_early)
 

@@ -131,7 +131,7 @@ def _steps_changed(change: Callable[[Step], Step]) -> Patch:
 
 
 def _before_all_writes(step: Step) -> Step:
-    return step._replace(moment=HistoryPoint(step.moment.revision))
+    return step._replace(point=HistoryPoint(step.point.revision))
 
 
 @mutant(COMMANDS, "wrong-answer")
@@ -148,7 +148,7 @@ def range_ignores_its_revision() -> Patch:
 
     def at_present(step: Step) -> Step:
         is_past = isinstance(step.operation, EtcdRange) and step.operation.revision > 0
-        return step._replace(moment=HistoryPoint(step.revision)) if is_past else step
+        return step._replace(point=HistoryPoint(step.revision)) if is_past else step
 
     return _steps_changed(at_present)
 

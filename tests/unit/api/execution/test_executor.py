@@ -8,8 +8,8 @@ from frontend_node import eventually
 from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError, invalid
-from kvraft.api.common.needs import ANY_USER
 from kvraft.api.common.requests import LINEARIZABLE
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.executor import CommandCall, long_read
 from kvraft.api.execution.long_responses import LARGE_BYTES, PATIENCE, EncodedResponse, LongResponse
 from kvraft.api.services import Services

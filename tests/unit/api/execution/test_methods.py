@@ -8,7 +8,7 @@ from closed_node import closed_node
 from google.protobuf.descriptor_pool import Default
 
 from kvraft.api.common.errors import CallError
-from kvraft.api.common.needs import ADMIN
+from kvraft.api.common.requirements import ADMIN
 from kvraft.api.etcd.errors import NO_CONNECTION
 from kvraft.api.execution.methods import STREAM, TASK, MethodSpec, path_of
 from kvraft.core.commands import Outcome, Reason

@@ -21,8 +21,8 @@ ADMIN: Final = Grant(Verb.ADMIN)
 OPERATE: Final = Grant(Verb.OPERATE)
 BACKUP: Final = Grant(Verb.BACKUP)
 START: Final = all_of([OPERATE])
-"""The need of the calls that let a node without a quorum start voting. Unlike OPERATE, it is judged
-by the local state even on a node that has never caught up.
+"""The requirement of the calls that let a node without a quorum start voting. Unlike OPERATE, it is
+judged by the local state even on a node that has never caught up.
 """
 ANY_USER: Final[Check] = _any_user
 """The request needs a valid credential, but no grant."""
@@ -46,7 +46,7 @@ PROBE: Final = Unchecked.PROBE
 
 
 class Visibility:
-    """The need of a listing: every user may ask, and sees only the names that it has rights to.
+    """The requirement of a listing: every user may ask, and sees only the names it has rights to.
 
     The check records the caller's rights, so create one object for each request.
     """
