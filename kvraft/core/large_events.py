@@ -117,8 +117,9 @@ class CommandEvents(LargeEvents):
     def _parts(self, offsets: range, start: bytes, end: bytes | None) -> Iterator[Part]:
         for each in self._order:
             if isinstance(each, range):
-                common = range(max(each.start, offsets.start), min(each.stop, offsets.stop))
-                yield Part(self.deleted.event, common)
+                if each.start < offsets.stop and offsets.start < each.stop:
+                    common = range(max(each.start, offsets.start), min(each.stop, offsets.stop))
+                    yield Part(self.deleted.event, common)
             elif start <= (key := self._puts[each].key) and (end is None or key < end):
                 yield Part(self._puts.__getitem__, (each,), self._written)
 

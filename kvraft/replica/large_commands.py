@@ -77,7 +77,7 @@ class LargeCommands:
         self._hold(machine.changes)
         machine.changes.clear()
         # A node that replays its log must free the records before later entries fill the store.
-        while self._free():
+        while self._watches.match_some() or self._free():
             yield None
         self.is_applying = False
         yield result
@@ -106,6 +106,8 @@ class LargeCommands:
         """
         if not self._held:
             self._least_spare = inf
+            return
+        if self.is_applying:  # the store cannot grow, and unmatched watches still need the records
             return
         spare = spare_bytes() - sum([each.size_bytes for each in self._held if each.is_needed])
         if self._least_spare == inf:

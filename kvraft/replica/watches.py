@@ -394,6 +394,7 @@ class Watcher:
     def take(self) -> Message | None:
         """Return the watch's next message, or None if no message is ready. Never blocks."""
         self._hub.check_rights(self)
+        self._hub.match(self.topic)
         if self.ended is not None:
             return None
         if not self._greeted:
@@ -414,6 +415,7 @@ class Watcher:
         The hub must have been fed `revision`. Later events stay in the buffer for `take`.
         """
         self._hub.check_rights(self)
+        self._hub.match(self.topic)
         if self.next_chunk < 0 or self.ended is not None:
             return None
         chunks = self.topic.chunks_from(self.next_chunk)
@@ -448,6 +450,7 @@ class Watcher:
         """Close the watch, and record the revision from which the client can resume."""
         if self.ended is None:
             self._hub.ends[counted_as or reason.value] += 1
+            self._hub.match(self.topic)
             if self.is_idle:
                 self.position = max(self.position, self._hub.past().revision)
             self.ended = WatchEnd(reason, text, self.position + 1, oldest_revision)
@@ -676,6 +679,9 @@ class WatchHub:
         self._permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
         self._marks: Deadlines[Watcher] = Deadlines()
         self._news: dict[Topic, None] = {}
+        self._unmatched: list[tuple[Revision, CommandEvents, OrderedDict[Topic, bool]]] = []
+        """Large revisions, oldest first, with the groups that they are not yet matched to."""
+        self._matching = Job(scheduler, Priority.HEAVY, self.match_some)
         self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
         self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
         self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
@@ -763,6 +769,8 @@ class WatchHub:
     def replaced(self) -> None:
         """Make all watches continue from the store's history after a snapshot is installed."""
         known, self._known = self._known, self.past().revision
+        known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
+        self._unmatched.clear()
         for topic in list(self._topics.buffering):
             self._topics.shrink(topic, 0)
         for topic in self._topics:
@@ -771,6 +779,20 @@ class WatchHub:
             topic.readers.clear()
         self._news.clear()
         self._review_rights(self.past())
+
+    def match_some(self) -> bool:
+        """Match large revisions to the watches for one slice, and return whether more is left."""
+        while self._unmatched:
+            _, _, topics = self._unmatched[0]
+            if not topics:
+                del self._unmatched[0]
+                continue
+            self.match(next(iter(topics)))
+            if self._scheduler.should_yield():
+                break
+        if self._news:
+            self._alarm.wake()
+        return bool(self._unmatched)
 
     def drop_large_revisions(self) -> None:
         """Make the watches that have yet to send a large revision continue from the history."""
@@ -817,6 +839,16 @@ class WatchHub:
         """End a watch if it has lost its right in a change that it has not been checked for."""
         if watcher in self._permits.unchecked:
             self._permits.check_now(watcher, self.past())
+
+    def match(self, topic: Topic) -> None:
+        """Buffer the large revisions that a group lacks. Call this before using its buffer."""
+        for revision, events, topics in self._unmatched:
+            if topics.pop(topic, False) and topic.readers:
+                _, start, end = topic.keys
+                found = events.between(start, end)
+                if found is not None and (wanted := topic.spec.wanted(found)):
+                    self._topics.buffer(topic, LargeChunk(revision, wanted))
+                    self._news[topic] = None
 
     def on_abandoned(self, watcher: Watcher) -> None:
         self._to_close.extend((watcher,))
@@ -903,18 +935,16 @@ class WatchHub:
                 for topic in topics:
                     found.setdefault(topic, []).append(change)
         for topic, changes in found.items():
+            if self._unmatched:
+                self.match(topic)
             chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
             self._topics.buffer(topic, chunk)
             self._news[topic] = None
             self._bound(topic)
 
     def _buffer_large(self, revision: Revision, events: CommandEvents) -> None:
-        for topic in self._topics:
-            _, start, end = topic.keys
-            found = events.between(start, end) if topic.readers else None
-            if found is not None and (wanted := topic.spec.wanted(found)):
-                self._topics.buffer(topic, LargeChunk(revision, wanted))
-                self._news[topic] = None
+        self._unmatched.append((revision, events, OrderedDict.fromkeys(self._topics, True)))
+        self._matching.wake()
 
     def _bound(self, topic: Topic) -> None:
         limits, topics = self.limits, self._topics

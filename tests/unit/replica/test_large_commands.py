@@ -101,3 +101,55 @@ def test_stalled_watches_keep_the_records_only_until_the_store_needs_their_memor
     assert (drain(waiting), waiting.ended.reason) == ([], Reason.COMPACTED)
     with pytest.raises(EventsDroppedError):
         next(rest)
+
+
+def published(node, *commands):
+    """Apply an entry in the shortest slices, until its last command has taken effect."""
+    index, applying = node.machine.index + 1, node.begin(*commands)
+    while node.machine.index < index:
+        assert applying.step() is None
+    return applying
+
+
+def test_a_large_revision_is_matched_to_the_watches_in_slices(node):
+    watchers = [node.watch(WatchSpec(Kind.KEY, key)) for key in KEYS]
+
+    applying = published(node, DELETE)
+
+    assert sum(not each.is_idle for each in watchers) <= 2
+    while applying.step() is None:
+        pass
+    node.settle()
+    assert [keys(drain(each)) for each in watchers] == [[key] for key in KEYS]
+    assert node.held_keys() == 0
+
+
+def test_no_watch_passes_a_large_revision_that_it_was_not_yet_matched_to(node):
+    watchers = [node.watch(WatchSpec(Kind.KEY, key)) for key in KEYS]
+    marked, reporting, closed, rewritten, replaced = watchers[-5:]
+    revision = node.machine.revision + 1
+
+    published(node, DELETE, Put(KEYS[-2], b""))
+
+    marked.mark()
+    assert keys([marked.take()]) == [KEYS[-5]]
+    assert keys([reporting.take_through(revision)]) == [KEYS[-4]]
+    closed.close()
+    assert closed.ended.resume_revision <= revision
+    for expected in (revision, revision + 1):
+        assert rewritten.take_through(revision + 1).changes[0].revision == expected
+    node.replica.watches.replaced()
+    assert replaced.position == revision - 1
+
+
+def test_the_records_stay_until_all_watches_are_matched(node):
+    watchers = [node.watch(WatchSpec(Kind.KEY, key)) for key in KEYS]
+    applying = published(node, DELETE)
+
+    node.replica.free_deleted(1 << 40)
+    node.replica.free_deleted(1)
+    while applying.step() is None:
+        pass
+    node.settle()
+
+    assert [keys(drain(each)) for each in watchers] == [[key] for key in KEYS]
