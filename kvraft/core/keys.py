@@ -66,9 +66,7 @@ class Keys:
             is_large = result.reason is Reason.TOO_MANY_ENTRIES and isinstance(mutation, EtcdWrite)
             if is_large and plan.version >= LARGE_COMMANDS_SINCE:
                 result = self._begin_large(LargePlan(plan), mutation)  # type: ignore[arg-type]
-            # An outcome query of the node passes the stored error on to the caller.
-            blind = self._context.blind
-            return concealment.of_blind_write(result, blind) if blind else result
+            return self._concealed(result)
         if plan.steps:
             if self.quotas.by_prefix and (refused := self.quotas.refuse(plan.steps)):
                 return refused
@@ -76,6 +74,11 @@ class Keys:
                 return refused
             self._commit(plan)
         return result
+
+    def _concealed(self, refused: Refused) -> Result:
+        """Conceal an error before it is stored, as an outcome query passes it on to the caller."""
+        blind = self._context.blind
+        return concealment.of_blind_write(refused, blind) if blind else refused
 
     def set_invariant(self, command: SetInvariant) -> InvariantResult | Refused:
         changed = self.invariants.replace(command, self._context.limits)
@@ -152,7 +155,7 @@ class Keys:
         ):
             refused = refuse_unreadable(plan, size + _history_bytes(removal))
             if refused is not None:
-                return refused
+                return self._concealed(refused)
         refused = self.quotas.refuse_growth(self.quotas.growth(plan.steps, removal.growth))
         if refused is not None:
             return refused

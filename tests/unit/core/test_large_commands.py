@@ -3,10 +3,11 @@
 import tracemalloc
 
 import pytest
+from core_access import ALICE, by, with_users
 from core_states import apply, upgraded
 
 from kvraft.core.commands import DeleteRange, Entry, LeaseGrant, Put, Reason
-from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.history import HistoryPoint
 from kvraft.core.limits import LARGE_EVENTS, LARGE_STEP_KEYS
 from kvraft.core.machine import Paused
@@ -87,3 +88,13 @@ def test_a_large_revision_is_written_and_read_in_bounded_steps():
     assert (len(list(keys)), moment) == (100, HistoryPoint(before, 100))
     keys, moment = machine.changed_keys(moment, 1_000)
     assert (len(list(keys)), moment) == (count - 100, HistoryPoint(before + 1))
+
+
+def test_a_refusal_does_not_show_the_size_of_values_that_the_caller_may_not_read():
+    machine = with_users(version=6, touched_entries=2, history_bytes=3_000)
+    by(machine, ALICE, *(Put(b"w/%d" % number, b"secret") for number in range(9)))
+
+    refused = by(machine, ALICE, EtcdTxn((), (EtcdDelete(b"w/", b"w0"), EtcdRange(b"a/1"))))
+
+    assert refused.reason is Reason.TOO_LARGE
+    assert not any(map(str.isdigit, refused.message))
