@@ -35,6 +35,7 @@ class Snapshotter:
         self._limits = limits
         self._now = now
         self._log_bytes = self._covered_bytes = 0
+        self._was_postponed = False
         self._asked: list[_Asker] = []
         self._serving: list[_Asker] = []
         self.deadlines: Deadlines[_Asker] = Deadlines()
@@ -82,8 +83,12 @@ class Snapshotter:
         self._log_bytes = 0
 
     def postpone(self) -> None:
-        """Abort the snapshot in progress, which the next `step` then begins again."""
-        if self._frozen is not None:
+        """Abort the snapshot in progress, which the next `step` then begins again.
+
+        The second attempt is left alone, or frequent calls would keep the log from being trimmed.
+        """
+        if self._frozen is not None and not self._was_postponed:
+            self._was_postponed = True
             log_bytes = self._log_bytes + self._covered_bytes
             self.abort()
             self._log_bytes = log_bytes
@@ -133,6 +138,7 @@ class Snapshotter:
         assert self._frozen is not None, "a snapshot in progress has its view"
         self._frozen.release()
         self._frozen = self._blocks = None
+        self._was_postponed = False
         index, serving = self._index, self._serving
         self._serving = []
 

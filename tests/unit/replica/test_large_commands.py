@@ -1,7 +1,9 @@
 """The replica's part in large commands: their watches, and the memory of the deleted records."""
 
+from math import inf
+
 import pytest
-from core_states import upgraded
+from core_states import digest, loaded, upgraded
 from watch_hub_harness import ALL, drain, keys
 
 from kvraft.consensus.interface import Applying
@@ -153,3 +155,22 @@ def test_the_records_stay_until_all_watches_are_matched(node):
     node.settle()
 
     assert [keys(drain(each)) for each in watchers] == [[key] for key in KEYS]
+
+
+def test_repeated_large_commands_restart_a_snapshot_only_once(node):
+    consensus, outcomes = node.rig.consensus, []
+    consensus.backlog = 1 << 30  # a slow disk
+    node.replica.take_snapshot(inf, outcomes.append)
+    node.settle()
+    node.apply(EtcdDelete(KEYS[0], KEYS[5]))
+    node.settle()
+    expected = digest(node.machine)
+
+    node.apply(DELETE)
+    consensus.sinks[-1].backlog = 0
+    node.settle()
+
+    assert [sink.aborted for sink in consensus.sinks] == [True, False]
+    consensus.sinks[1].committed()
+    assert len(outcomes) == 1
+    assert digest(loaded(b"".join(consensus.sinks[1].blocks))) == expected
