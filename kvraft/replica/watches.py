@@ -526,7 +526,8 @@ class Watcher:
                     through = number - 1
                     break
                 chunks.append(chunk)
-                size += chunk.size
+                # A page keeps a large revision's events in memory after the history has lost them.
+                size += max(chunk.size, chunk.count * EVENT_OVERHEAD_BYTES)
             seen += len(events)
             is_full = size >= limits.watch_message_bytes or seen >= limits.watch_slice_events
             if is_full or count == limits.watch_slice_revisions:
