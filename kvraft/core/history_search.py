@@ -1,6 +1,6 @@
 """Searches the history for the changes of some keys, with bounded work per call."""
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
@@ -92,26 +92,38 @@ class Search(NamedTuple):
     """The newest revision that remains to be searched, or None if the search is complete."""
 
 
-def search(history: History, edges: Sequence[bytes], after: int, newest: int) -> Search:
+def search(
+    history: History, edges: Sequence[bytes], after: int, newest: int, before: bytes = b""
+) -> Search:
     """Search the retained revisions with after < revision <= newest, or the newest part of them.
 
-    `edges` are the sorted keys at which the wanted ranges alternately start and end.
+    `edges` are the sorted keys at which the wanted ranges alternately start and end. With the key
+    `before`, the revision `newest` contributes only the events that precede this key's event.
     """
+    if before and not bisect_right(edges, before) & 1:  # the caller may not know of this key
+        newest, before = newest - 1, b""
     after = max(after, history.compacted_revision)
     left = SEARCHED_EVENTS
     for chunk in reversed(history.behind(after)[0]):
         left -= bisect_right(chunk.revisions, newest)
         if left <= 0 and (rest := chunk.revisions[0] - 1) > after:
-            return Search(_changes(history, edges, rest, newest), rest)
-    return Search(_changes(history, edges, after, newest), None)
+            return Search(_changes(history, edges, rest, newest, before), rest)
+    return Search(_changes(history, edges, after, newest, before), None)
 
 
 def _changes(
-    history: History, edges: Sequence[bytes], after: int, newest: int
+    history: History, edges: Sequence[bytes], after: int, newest: int, before: bytes
 ) -> Iterator[Revision]:
     for chunk in reversed(history.behind(after)[0]):
         keys, revisions = chunk.keys, chunk.revisions
-        offsets = range(bisect_right(revisions, after), bisect_right(revisions, newest))
+        end = bisect_right(revisions, newest)
+        if before:
+            first = bisect_left(revisions, newest)
+            try:
+                end, before = keys.index(before, first, end), b""
+            except ValueError:
+                end = first
+        offsets = range(bisect_right(revisions, after), end)
         for at in [at for at in reversed(offsets) if bisect_right(edges, keys[at]) & 1]:
             events = (chunk.event(at),)
             yield Revision(revisions[at], chunk.times[at], events, *chunk.origin(at))

@@ -715,9 +715,11 @@ class StateMachine:
         """Find the next changes of a key range after a retained revision, with bounded work."""
         return scan(self._history, start, end, after, self.revision)
 
-    def search_history(self, edges: Sequence[bytes], after: int, newest: int) -> Search:
+    def search_history(
+        self, edges: Sequence[bytes], after: int, newest: int, before: bytes
+    ) -> Search:
         """Search a bounded part of the history for the changes of some key ranges."""
-        return search(self._history, edges, after, newest)
+        return search(self._history, edges, after, newest, before)
 
     @property
     def oldest_event_unix_ms(self) -> int:

@@ -5,7 +5,6 @@ therefore encoded once, and all watches reuse those bytes. The handler sends byt
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
 
@@ -16,7 +15,7 @@ from kvraft.api.common.requests import least, page_limit
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry, span_of
-from kvraft.core.history import Cause, Revision
+from kvraft.core.history import Cause
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import KeyValue
@@ -93,16 +92,6 @@ def _fill_event(
         fill_entry(event.previous, KeyValue(key, *before), with_value=len(before[0]) <= value_bytes)
 
 
-def _following(found: Iterable[Revision], position: watch_pb2.HistoryPosition) -> Iterator[Change]:
-    """Yield the changes that a search has found, without those up to the position's key."""
-    is_skipping = bool(position.key)
-    for revision, _, (event,), user, unix_ms in found:
-        if is_skipping and revision == position.revision:
-            is_skipping = event.key != position.key
-        else:
-            yield Change(revision, event, user, unix_ms)
-
-
 class WatchService:
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
@@ -148,13 +137,15 @@ class WatchService:
                 oldest_time_ms=machine.oldest_event_unix_ms,
             )
             self._gateway.fill_header(response.header, machine.revision)
-            found, rest = machine.search_history(wanted.edges, after, start or machine.revision)
+            newest, before = start or machine.revision, request.position.key
+            found, rest = machine.search_history(wanted.edges, after, newest, before)
             events, size = response.events, 0
-            for change in _following(found, request.position):
+            for revision, _, (event,), user, unix_ms in found:
                 if len(events) == limit or size >= self.calls.requests.page_bytes:
                     last = events[-1].entry
                     response.next.revision, response.next.key = last.mod_revision, last.key
                     return response
+                change = Change(revision, event, user, unix_ms)
                 _fill_event(events.add(), change, previous=True, value_bytes=value_bytes)
                 size += events[-1].ByteSize()
             if rest is not None:

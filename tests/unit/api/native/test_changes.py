@@ -1,5 +1,7 @@
 """WatchService.History: pages of past changes, with their times and users."""
 
+from unittest.mock import patch
+
 import pytest
 from grpc_wire import failing
 from http_node import serving
@@ -8,7 +10,7 @@ from scripted_node import ScriptedNode
 from kvraft.api.services import Services
 from kvraft.core import history_search
 from kvraft.core.commands import Delete, Entry, Put, Txn
-from kvraft.core.history import Cause, Event, History, Revision
+from kvraft.core.history import Cause, Chunk, Event, History, Revision
 from kvraft.core.versions import ACCESS_SINCE
 from kvraft.v1 import kv_pb2, watch_pb2
 
@@ -68,6 +70,28 @@ async def test_a_call_searches_a_bounded_part_of_a_long_history(node, monkeypatc
     assert all(not page.next.key for page in found), "a position names no other key"
     everything = changes(await pages(node, max_value_bytes=0))
     assert len(everything) == len(set(everything)) == 482
+
+
+async def test_a_page_inside_a_revision_does_not_create_the_earlier_pages_events(node, monkeypatch):
+    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 8)
+    monkeypatch.setattr("kvraft.core.history.HISTORY_EXTEND_EVENTS", 8)
+    keys = [b"%02d" % number for number in range(40)]
+    put_all(node, *keys[:3])
+    put_all(node, *keys)
+
+    with patch.object(Chunk, "event", autospec=True, side_effect=Chunk.event) as event:
+        found = await pages(node, limit=1)
+
+    assert changes(found) == [(3, key) for key in keys[::-1]] + [(2, key) for key in keys[2::-1]]
+    assert event.call_count <= 2 * len(found)
+
+
+async def test_a_position_does_not_reveal_whether_another_key_has_changed(node):
+    put_all(node, b"a", b"hidden")
+
+    for key in (b"hidden", b"absent"):
+        position = watch_pb2.HistoryPosition(revision=2, key=key)
+        assert changes(await pages(node, [only(b"a")], position=position)) == []
 
 
 async def test_large_values_shorten_a_page_or_are_omitted(node):
