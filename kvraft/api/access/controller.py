@@ -92,10 +92,8 @@ class AccessController:
             return
         at, known = self._reported
         if mode is Mode.ON or at != context.received_at or known is not requirement:
-            self._reported = (
-                context.received_at,
-                requirement,
-            )  # a call can check its need repeatedly
+            # A call can check its requirement repeatedly.
+            self._reported = (context.received_at, requirement)
             self.report(context, denial)
         if mode is Mode.ON:
             raise failure_error(access_failure(context, denial.refused))
