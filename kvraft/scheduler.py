@@ -183,6 +183,11 @@ class Scheduler:
         finally:
             self._switch(outer)
 
+    @property
+    def slice_start(self) -> float:
+        """The time at which the running slice began, which identifies the slice."""
+        return self._since
+
     def should_yield(self) -> bool:
         """Return whether the running step or task has used up its slice.
 

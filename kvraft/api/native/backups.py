@@ -70,9 +70,8 @@ class Backups:
         first = cluster_pb2.SnapshotResponse(cut_off_ms=cut_off_ms, is_incomplete=is_incomplete)
         try:
             async for response in backup.parts(first):
-                calls.gateway.access_controller.check(
-                    context, context.requirement
-                )  # a revocation ends it
+                # A revocation ends the backup.
+                calls.gateway.access_controller.check(context, context.requirement)
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
             if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it

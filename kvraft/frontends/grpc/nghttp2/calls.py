@@ -313,6 +313,8 @@ class _TaskCall(_Call):
     _task: asyncio.Task[None] | None = None
     _timer: asyncio.TimerHandle | None = None
     _arrival: asyncio.Future[None] | None = None
+    _sent_in: float | None = None
+    """The slice in which the handler sent its last message."""
     _requests: deque[bytes | None]
     """The messages that the handler has not read yet. None marks the end of the requests."""
 
@@ -386,9 +388,10 @@ class _TaskCall(_Call):
             stream.end()
 
     async def _send(self, response: Any) -> None:
-        self._stream.write(self._method.encode(response))
-        await self._stream.drain()
         scheduler = self._router.scheduler
+        previous, self._sent_in = self._sent_in, scheduler.slice_start
+        self._stream.write(self._method.encode(response))
+        await self._stream.drain(is_in_burst=previous == self._sent_in)
         if self._stream.has_ended or scheduler.should_yield():
             await scheduler.turn()  # also delivers the cancellation of an ended call
 

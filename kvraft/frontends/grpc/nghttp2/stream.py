@@ -290,9 +290,15 @@ class Stream:
             self._write(sum(map(len, parts)), b"", parts)
             self.end()
 
-    async def drain(self) -> None:
-        """Send the queued messages, and wait while the client is not reading them."""
-        self._link.send_promptly()
+    async def drain(self, *, is_in_burst: bool = False) -> None:
+        """Send the queued messages, and wait while the client is not reading them.
+
+        The messages of a burst, apart from the first, share their writes to the socket.
+        """
+        if is_in_burst:
+            self._link.flush_soon()
+        else:
+            self._link.send_promptly()
         if self._link.engine.unsent(self.id) >= QUEUED_BYTES and not self.has_ended:
             self.update_unsent()
             self._room = room = asyncio.get_running_loop().create_future()

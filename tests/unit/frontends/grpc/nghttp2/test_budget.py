@@ -373,3 +373,19 @@ async def test_a_cancelled_call_is_freed_without_the_garbage_collector():
             assert task() is None
         finally:
             gc.enable()
+
+
+async def test_the_responses_of_a_burst_share_their_writes_to_the_socket():
+    """A write for each keepalive took 40 % of a busy leader's time."""
+    requests = [lease_pb2.KeepAliveRequest(lease_id=each) for each in range(1, 201)]
+    async with serving(budget_s=10.0) as served:
+        client = await served.connect()
+        await client.round_trip()
+        (connection,) = served.connections
+        writes, write = [], connection._transport.write
+        connection._transport.write = lambda data: writes.append(write(data))
+        body = b"".join(map(h2.message, requests))
+        client.send(h2.headers(1, "LeaseService/KeepAlive"), h2.data(1, body, end=True))
+
+        assert len((await client.reply(1)).messages) == len(requests)
+        assert len(writes) < len(requests) / 10
