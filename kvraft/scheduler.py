@@ -212,9 +212,11 @@ class Scheduler:
     async def turn(self, priority: Priority | None = None) -> None:
         """Wait for a slice in a later iteration. The slice ends when the task next waits.
 
-        Without a `priority`, a handler waits as LIGHT or HEAVY, as it does in `pace`.
+        Without a `priority`, a handler waits in the class that `pace` would choose.
         """
-        if priority is None:
+        if priority is None and self.origin.is_over_share():
+            priority = Priority.STRANGER
+        elif priority is None:
             priority = _class_of(self.origin, max(self._recent_s, self._clock() - self._since))
         await self._wait(priority, self.origin.connection)
 

@@ -5,8 +5,8 @@ thousands of open calls, it would take as long as an election timeout. A node th
 objects whenever its heap has grown.
 
 Reference counting still frees a frozen object, but a reference cycle with a frozen object is never
-freed. Calls, connections and state machines must not leave cycles behind. Because only a heap of a
-new size is frozen, a cycle that was overlooked wastes a bounded amount of memory.
+freed. Calls, connections and state machines must not leave cycles behind. A heap that keeps its
+size is not frozen again, so steady churn cannot accumulate cycles that were overlooked.
 """
 
 import gc
@@ -33,13 +33,15 @@ class SurvivorFreezer:
         freeze: Callable[[], None] = gc.freeze,
     ) -> None:
         self._count_blocks, self._freeze = count_blocks, freeze
-        self._frozen_blocks = count_blocks()
+        self._least_blocks = count_blocks()
+        """The smallest size of the heap since it was last frozen."""
 
     def __call__(self, phase: str, info: Mapping[str, int]) -> None:
         if phase == "stop" and info["generation"] == _FULL:
-            blocks, frozen = self._count_blocks(), self._frozen_blocks
-            if blocks >= max(frozen * GROWTH, frozen + GROWTH_BLOCKS):
-                self._frozen_blocks = blocks
+            blocks = self._count_blocks()
+            self._least_blocks = least = min(self._least_blocks, blocks)
+            if blocks >= max(least * GROWTH, least + GROWTH_BLOCKS):
+                self._least_blocks = blocks
                 self._freeze()
 
 

@@ -291,12 +291,17 @@ async def test_the_tasks_of_connections_alternate_and_each_connection_keeps_its_
 
 
 @pytest.mark.parametrize(
-    ("is_heavy", "step_s", "priority"),
-    [(False, MS, Priority.LIGHT), (False, 3 * MS, Priority.HEAVY), (True, MS, Priority.HEAVY)],
+    ("origin", "step_s", "priority"),
+    [
+        (Origin(), MS, Priority.LIGHT),
+        (Origin(), 3 * MS, Priority.HEAVY),
+        (Origin(is_heavy=True), MS, Priority.HEAVY),
+        (Origin(is_over_share=lambda: True), MS, Priority.STRANGER),
+    ],
 )
 @pytest.mark.asyncio
 async def test_a_turn_without_a_priority_has_the_class_of_its_handler(
-    is_heavy: bool, step_s: float, priority: Priority
+    origin: Origin, step_s: float, priority: Priority
 ) -> None:
     tasks = Tasks()
 
@@ -304,7 +309,7 @@ async def test_a_turn_without_a_priority_has_the_class_of_its_handler(
         tasks.work(step_s)
         await tasks.scheduler.turn()
 
-    await tasks.scheduler.pace(handler(), Origin(is_heavy=is_heavy))
+    await tasks.scheduler.pace(handler(), origin)
 
     assert [each for each, usage in tasks.scheduler.usage().items() if usage.waits] == [priority]
 

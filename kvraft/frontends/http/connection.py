@@ -434,6 +434,7 @@ class Connection(asyncio.Protocol):
         self._http.start_next_cycle()
         rest, is_at_end = self._http.trailing_data
         self._is_idle, self._input_bytes = not (rest or is_at_end), len(rest)
+        self._unparsed_bytes = len(rest)
         self._reservation.hold(len(rest))
         self._end_after(self._limits.idle_s if self._is_idle else self._limits.head_s)
         if not self._is_idle:
