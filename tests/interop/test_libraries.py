@@ -127,13 +127,10 @@ def test_the_largest_value_travels_in_both_directions(call, key):
     cancel(watch)
 
 
-def test_a_compressed_request_is_served_by_the_default_server(route, call, key):
+def test_a_compressed_request_is_served(call, key):
     put = call(PUT, PutRequest(key=key, value=bytes(10_000)), gzip=True)
 
-    if "grpcio" in route[1]:
-        assert put.status().code is StatusCode.UNIMPLEMENTED
-    else:
-        assert put.result().entry.value == bytes(10_000)
+    assert put.result().entry.value == bytes(10_000)
 
 
 def test_a_refused_message_ends_only_its_own_call(call, key):
