@@ -52,6 +52,12 @@ def test_writes_are_refused_until_a_rolling_upgrade_ends(tmp_path, release):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
+def test_a_session_that_a_node_opens_during_the_final_checks_is_no_duplicate():
+    assert run_seed(991, workload=ETCD).violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_whole_runs")
 def test_writes_continue_during_an_upgrade_from_the_previous_version():
     seed = UPGRADE_EVERY * len(OLD_VERSIONS)
     run = run_seed(seed, workload=ETCD)

@@ -167,6 +167,10 @@ class Clients:
             self.model.check_state(machine)
             self._check_watches()
         self.watch.judge()
+        self._check_mutations()
+
+    def _check_mutations(self) -> None:
+        """Check how often each mutation was applied. The simulation must not run afterwards."""
         self.tally.check()
 
     def _check_watches(self) -> None:

@@ -130,12 +130,15 @@ class EtcdClients(Clients):
                 world.invariants.report("never-answered", detail)
             if missing := program.watching.missing():
                 world.invariants.report("watch-behind", f"{client.name}: {missing}")
-        # Nodes open sessions too, so no client accounts for all of them.
-        self.tally.unknown[SessionOpen()] += self.tally.applied_log.applied[SessionOpen()]
         super().judge()
         for program in programs:
             program.client.loop.end()
         self._network.close()
+
+    def _check_mutations(self) -> None:
+        # Nodes open sessions too, so no client accounts for all of them.
+        self.tally.unknown[SessionOpen()] += self.tally.applied_log.applied[SessionOpen()]
+        super()._check_mutations()
 
 
 class _Program:
