@@ -138,7 +138,7 @@ class Connection(asyncio.BufferedProtocol):
         self._refused: set[Stream] = set()
         """The streams that must not count as open, because they would fill the node's reserve."""
         self._backlog = b""
-        """Input that waits for its turn. Reading is paused if more arrives meanwhile."""
+        """Input that waits for its turn. Reading is paused meanwhile."""
         self._traffic = 0
         """Bytes received and sent since the client's last ping."""
         self._connected_at = self._heard_at = self._loop.time()
@@ -171,7 +171,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
-        is_limited = self._is_full or self._backlog or self._caller.reservation.is_stranger
+        is_limited = self._is_full or self._caller.reservation.is_stranger
         if is_limited or not self._scheduler.has_time():
             return self._buffer[:SLICE_BYTES]
         return self._buffer
@@ -207,12 +207,10 @@ class Connection(asyncio.BufferedProtocol):
     # -- Input
 
     def _postpone(self, data: memoryview) -> None:
-        """Keep input for its turn. Pausing is costly, and a light client rarely sends again."""
-        is_heavy = len(data) >= SLICE_BYTES
-        if self._backlog or is_heavy or self._caller.reservation.is_stranger:
-            self._transport.pause_reading()
+        """Stop reading, so that the input cannot outgrow the class in which it waits."""
         if not self._backlog:
-            self._wait_for_turn(is_heavy=is_heavy)
+            self._transport.pause_reading()
+            self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
         self._backlog += data
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
