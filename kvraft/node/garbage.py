@@ -18,9 +18,9 @@ THRESHOLDS: Final = 2_000, 10, 1
 """The arguments of `gc.set_threshold`. With fewer than 2,000 new objects, a few dozen calls in
 flight start a collection that finds no garbage. A full collection is due after 44,000 new objects.
 """
-GROWTH: Final = 1.1
-GROWTH_BLOCKS: Final = 100_000
-"""The heap is frozen again when it has grown by a tenth, and by at least this many allocations."""
+GROWTH: Final = 1.05
+GROWTH_BLOCKS: Final = 50_000
+"""The heap is frozen again when it has grown by 5 %, and by at least this many allocations."""
 _FULL: Final = 2
 
 

@@ -20,7 +20,7 @@ def test_survivors_are_frozen_whenever_the_heap_has_grown():
     heap, frozen_at = [1_000], []
     freezer = SurvivorFreezer(lambda: heap[0], lambda: frozen_at.append(heap[0]))
     large = 100 * GROWTH_BLOCKS
-    for heap[0] in 2_000, 1_000 + GROWTH_BLOCKS, large, 1_000, large, large * 1.05, large * 1.2:
+    for heap[0] in 2_000, 1_000 + GROWTH_BLOCKS, large, 1_000, large, large * 1.03, large * 1.2:
         for generation in range(3):
             freezer("start", {"generation": generation})
             freezer("stop", {"generation": generation})
