@@ -88,7 +88,7 @@ class Origin(NamedTuple):
     """The client for which a handler runs."""
 
     connection: str = ""
-    """The client's address. Handlers without an address share one place in the rotation."""
+    """The client's address. For round-robin scheduling, all empty addresses are one connection."""
     is_heavy: bool = False
     """Whether the connection has many calls."""
     is_over_share: Callable[[], bool] = bool

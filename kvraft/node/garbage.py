@@ -5,8 +5,8 @@ thousands of open calls, it would take as long as an election timeout. A node th
 objects whenever its heap has grown.
 
 Reference counting still frees a frozen object, but a reference cycle with a frozen object is never
-freed. Calls, connections and state machines must not leave cycles behind. A heap that keeps its
-size is not frozen again, so steady churn cannot accumulate cycles that were overlooked.
+freed. Calls, connections and state machines must not leave cycles behind. A node does not freeze
+a heap of constant size again, so such a cycle cannot leak memory without limit under steady load.
 """
 
 import gc

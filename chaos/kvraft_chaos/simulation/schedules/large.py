@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from typing import Any
 from unittest.mock import patch
 
 from kvraft.core.commands import LeaseRevoke, Mutation
@@ -113,14 +114,20 @@ def a_large_expiry_is_seen_whole_or_not_at_all(world: World) -> Findings:
         return observed(world, store, None)
 
 
+def begin_delete(world: World, store: Store, name: str) -> "asyncio.Task[Any]":
+    """Fill the store, and return the pending delete once the named node has applied a part."""
+    fill(store)
+    world.shared.load.fraction = 1.0
+    deleting = store.begin(DELETE, LIMIT_S)
+    world.until(lambda: is_halfway(world, name), LIMIT_S)
+    return deleting
+
+
 @schedule(settings=SMALL_STEPS, seeds=(0, 1, 2))
 def a_large_delete_outlives_crashes(world: World) -> Findings:
     """The leader loses power in the middle of the delete, and replays it when it restarts."""
     with Store(world) as store:
-        fill(store)
-        world.shared.load.fraction = 1.0
-        deleting = store.begin(DELETE, LIMIT_S)
-        world.until(lambda: is_halfway(world, "A"), LIMIT_S)
+        deleting = begin_delete(world, store, "A")
         world.crash("A", power=True)
         world.until(deleting.done, LIMIT_S)
         world.restart("A")
@@ -139,10 +146,7 @@ def a_large_delete_outlives_crashes(world: World) -> Findings:
 def a_snapshot_replaces_a_half_applied_delete(world: World) -> Findings:
     """C stalls in the middle of the delete, and then lacks entries that the leader has trimmed."""
     with Store(world) as store:
-        fill(store)
-        world.shared.load.fraction = 1.0
-        deleting = store.begin(DELETE, LIMIT_S)
-        world.until(lambda: is_halfway(world, "C"), LIMIT_S)
+        deleting = begin_delete(world, store, "C")
         engine = world["C"].engine()
         with patch.object(engine, "continue_applying", lambda: False):
             world.shared.load.fraction = 0.0

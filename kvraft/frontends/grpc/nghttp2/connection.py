@@ -207,7 +207,7 @@ class Connection(asyncio.BufferedProtocol):
     # -- Input
 
     def _postpone(self, data: memoryview) -> None:
-        """Stop reading, so that the input cannot outgrow the class in which it waits."""
+        """Queue input, and pause reading: the priority is chosen from the size of this input."""
         if not self._backlog:
             self._transport.pause_reading()
             self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
