@@ -364,10 +364,12 @@ class Batcher:
             self._finish(waiting, failure)
 
     def _refusal(self, ahead: int) -> RequestFailure:
-        wait_ms = int(ahead * self._congestion.command_s * 1000)
+        limits, wait_ms = self._limits, int(ahead * self._congestion.command_s * 1000)
         text = (
             f"the write queue is too long: {ahead} commands are waiting, the queue holds "
-            f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms"
+            f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms (limits: "
+            f"{limits.queue_commands} commands, {limits.queue_bytes} bytes, and "
+            f"{limits.queue_wait_ms} ms or the request's deadline)"
         )
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         failure = RequestFailure(

@@ -394,7 +394,8 @@ class Forwarder:
             and not is_urgent
             and (beyond >= self._limits.queue_spare_commands or not may_pass(command))
         ):
-            text = f"too many forwarded requests are waiting for the leader ({len(self._sent)})"
+            limit = self._limits.forwarded
+            text = f"too many forwarded requests are waiting for the leader (limit {limit})"
             done(
                 RequestFailure(
                     Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100

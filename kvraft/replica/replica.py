@@ -153,7 +153,7 @@ class Readers:
         writes that completed before these reads arrived.
         """
         if self.count + reads > self._limits.readers:
-            text = f"too many reads are waiting for a quorum ({self.count})"
+            text = f"too many reads are waiting for a quorum (limit {self._limits.readers})"
             done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
             return
         self.count += reads

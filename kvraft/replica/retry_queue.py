@@ -48,7 +48,10 @@ class RetryQueue:
         count, limits = len(self.waiting), self._limits
         is_full = count >= limits.retry_requests or self._bytes + request.size > limits.queue_bytes
         if is_full and not request.is_followed_up:
-            text = f"{count} requests of {self._bytes} bytes are already waiting on this node"
+            text = (
+                f"{count} requests of {self._bytes} bytes are already waiting on this node "
+                f"(limits: {limits.retry_requests} requests and {limits.queue_bytes} bytes)"
+            )
             request.give_up(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text))
             return
         self.waiting[request] = counted = 0 if request.is_followed_up else request.size

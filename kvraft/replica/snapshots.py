@@ -56,8 +56,8 @@ class Snapshotter:
 
     def ask(self, deadline: float, done: SnapshotDone) -> None:
         """Request a new snapshot, and call `done` with its log index once it is durable."""
-        if len(self.deadlines) >= self._limits.snapshot_askers:
-            text = f"too many requests are waiting for a snapshot ({len(self.deadlines)})"
+        if len(self.deadlines) >= (limit := self._limits.snapshot_askers):
+            text = f"too many requests are waiting for a snapshot (limit {limit})"
             done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return
         asker = _Asker(deadline, done)
@@ -209,8 +209,8 @@ class Hashes:
 
         If too many hash requests are in progress, call `done` with an error and return False.
         """
-        if len(self._requests) >= self._limits.hash_requests:
-            text = f"too many state hash requests are in progress ({len(self._requests)})"
+        if len(self._requests) >= (limit := self._limits.hash_requests):
+            text = f"too many state hash requests are in progress (limit {limit})"
             done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return False
         request = self._requests[nonce] = _Request(nonce, deadline, done)

@@ -104,7 +104,7 @@ def translate(error: CallError, table: Mapping[Reason, Status] = _BY_REASON) -> 
     if error.status is not None:
         return error.status
     if error.outcome is Outcome.UNKNOWN:
-        return MAYBE_APPLIED
+        return MAYBE_APPLIED._replace(has_details=error.limit is not None)
     if error.reason is Reason.UNAUTHENTICATED and error.more.get("credential") in _WITHOUT_TOKEN:
         return _WITHOUT_TOKEN[error.more["credential"]]
     own = f"kvraft: {error.message}"

@@ -48,7 +48,8 @@ def too_large(max_bytes: int) -> CallError:
         f"kvraft: the response is larger than this node's limit of {max_bytes} bytes; "
         "set a limit in the request, and read the range in pages"
     )
-    return status_error(Status(StatusCode.RESOURCE_EXHAUSTED, text), Reason.TOO_LARGE)
+    status = Status(StatusCode.RESOURCE_EXHAUSTED, text)
+    return CallError(Reason.TOO_LARGE, Outcome.NOT_APPLIED, text, limit=max_bytes, status=status)
 
 
 # -- Requests

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kvraft.api.common.errors import StatusCode, invalid, status_error
+from kvraft.api.common.errors import CallError, StatusCode, invalid, status_error
 from kvraft.api.etcd.errors import etcd_status
 from kvraft.api.etcd.ranges import (
     EMPTY_KEY,
@@ -15,6 +15,7 @@ from kvraft.api.etcd.ranges import (
     too_large,
 )
 from kvraft.api.execution.long_responses import Building, EncodedResponse, Workspace
+from kvraft.core.commands import Outcome, Reason
 from kvraft.core.conditions import Operator, Target
 from kvraft.core.etcd_commands import (
     Compare,
@@ -84,6 +85,13 @@ def _compare(given: _Compare) -> Compare:
     return Compare(given.key, target, operator, getattr(given, field), given.range_end)
 
 
+def _above(limit: int, what: str) -> CallError:
+    """Return etcd's error for a long transaction, with details that name kvraft's own limit."""
+    text = f"a transaction may have at most {limit} {what}"
+    status = TOO_MANY_OPERATIONS._replace(has_details=True)
+    return CallError(Reason.TOO_MANY_ENTRIES, Outcome.NOT_APPLIED, text, limit=limit, status=status)
+
+
 class TxnReader:
     """Converts one transaction, and notes which kinds of operations its branches contain."""
 
@@ -98,8 +106,12 @@ class TxnReader:
         sizes = len(compares), len(success), len(failure)
         room -= max(sizes)
         self._entries += sum(sizes)
-        if room < 0 or self._entries > ETCD_TXN_ENTRIES or depth > ETCD_TXN_DEPTH:
+        if room < 0:
             raise status_error(TOO_MANY_OPERATIONS)
+        if self._entries > ETCD_TXN_ENTRIES:
+            raise _above(ETCD_TXN_ENTRIES, "comparisons and operations")
+        if depth > ETCD_TXN_DEPTH:
+            raise _above(ETCD_TXN_DEPTH, "levels")
         return EtcdTxn(
             tuple([_compare(each) for each in compares]),
             tuple([self._operation(each, room, depth) for each in success]),

@@ -239,4 +239,4 @@ class Execution:
 def _unknown_after(error: CallError) -> CallError:
     """Report an unknown outcome: any other error would say that the write had no effect."""
     text = f"the write was applied, but its response could not be built: {error.message}"
-    return CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+    return CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, limit=error.limit)

@@ -239,7 +239,9 @@ def test_renewals_have_spare_bytes(make_rig):
     rig.bootstrap()
     rig.lead()
     assert rig.submit(Put(b"k", b"v" * 850)) == []
-    assert rig.submit(Put(b"k", b"v" * 100))[0].reason is Reason.OVERLOAD
+    (denied,) = rig.submit(Put(b"k", b"v" * 100))
+    assert denied.reason is Reason.OVERLOAD
+    assert "20000 commands, 1000 bytes, and 300 ms" in denied.message
     assert rig.submit(LeaseKeepAlive(1)) == []
     assert rig.submit(LeaseKeepAlive(1)) == []
     assert rig.submit(LeaseKeepAlive(1))[0].reason is Reason.OVERLOAD

@@ -221,7 +221,9 @@ def test_too_many_unanswered_are_overload(make_rig):
     rig.replica.on_following("n2", 1, "heard n2")
     rig.submit(Put(b"k", b"v"))
 
-    assert rig.submit(Put(b"k", b"v"))[0].reason is Reason.OVERLOAD
+    (refused,) = rig.submit(Put(b"k", b"v"))
+    assert refused.reason is Reason.OVERLOAD
+    assert "(limit 1)" in refused.message
 
 
 def test_a_forwarded_command_is_applied_and_answered(rig):
@@ -313,3 +315,4 @@ def test_too_many_readers_are_overload(make_rig):
         rig.replica.read_barrier(rig.deadline, outcomes.append)
 
     assert [outcome.reason for outcome in outcomes] == [Reason.OVERLOAD]
+    assert "(limit 1)" in outcomes[0].message

@@ -130,6 +130,7 @@ def test_too_many_who_wait_for_a_snapshot_are_overload(make_rig):
     rig.replica.take_snapshot(rig.deadline, outcomes.append)
     rig.replica.take_snapshot(rig.deadline, outcomes.append)
     assert [one.reason for one in outcomes] == [Reason.OVERLOAD]
+    assert "(limit 1)" in outcomes[0].message
 
     rig.tick()
     rig.consensus.sinks[0].committed()
@@ -251,6 +252,7 @@ def test_too_many_hashes_are_overload_and_propose_nothing(make_rig):
     rig.tick()
 
     assert refused[0].reason is Reason.OVERLOAD
+    assert "(limit 1)" in refused[0].message
     assert [entry.commands for entry in rig.consensus.entries()] == [
         (HashMarker(int(0.25 * (1 << 53)) + 1),)
     ]

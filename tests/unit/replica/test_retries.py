@@ -333,6 +333,7 @@ def test_the_waiting_writes_are_bounded(make_rig, limits):
         first, second, third = (start(rig, Put(b"k", bytes(1_000))) for _ in range(3))
         assert first == second == []
         assert failure(third) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
+        assert f" {min(limits.values())} " in third[0].message.partition("(limits")[2]
         run(rig, 6)
 
 

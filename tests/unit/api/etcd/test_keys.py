@@ -2,7 +2,7 @@
 
 import pytest
 from etcd_requests import ALL, failure, operations, send, then
-from grpc_wire import FRONTENDS
+from grpc_wire import FRONTENDS, failing
 
 from kvraft.etcd.kv_pb2 import (
     CompactionRequest,
@@ -100,6 +100,18 @@ async def test_invalid_requests_get_the_texts_of_etcd(kv):
     ):
         assert await failure(send(kv, request)) == ("INVALID_ARGUMENT", text), request
     assert len((await kv.Txn(then(*[read] * 99, then(*[read] * 28)))).responses) == 100
+
+
+async def test_the_details_name_a_limit_on_transactions_that_etcd_lacks(kv):
+    read = deep = RangeRequest(key=b"a")
+    for _ in range(33):
+        deep = then(deep)
+    wide = then(*[then(*[read] * 64, failure=operations(*[read] * 64))] * 40)
+
+    for request, limit in (deep, "32"), (wide, "5000"):
+        expected = "INVALID_ARGUMENT", "too many operations in txn request"
+        assert await failure(kv.Txn(request)) == expected
+        assert (await failing(kv.Txn(request))).metadata["limit"] == limit
 
 
 async def test_each_operation_of_a_transaction_sees_the_earlier_ones(kv):

@@ -10,7 +10,7 @@ import pytest
 import raw_http2 as h2
 from etcd_requests import ALL, failure, then
 from frontend_node import eventually
-from grpc_wire import FRONTENDS
+from grpc_wire import FRONTENDS, failing
 
 from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.api.etcd import ranges
@@ -208,6 +208,9 @@ async def test_an_applied_write_above_the_size_limit_does_not_look_rejected(etcd
     fill(etcd, 200, 10_000)
 
     assert await failure(kv.Txn(then(PutRequest(key=b"a"), RangeRequest(**ALL)))) == UNKNOWN
+    told = (await failing(kv.Txn(then(PutRequest(key=b"a"), RangeRequest(**ALL))))).metadata
+    assert (told["outcome"], told["limit"]) == ("UNKNOWN", str(1 << 20))
+    assert "the write was applied" in told["message"]
     assert await failure(kv.DeleteRange(DeleteRangeRequest(**ALL, prev_kv=True))) == UNKNOWN
     assert etcd.node.machine.key_count == 0
 
