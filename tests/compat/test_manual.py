@@ -1,10 +1,94 @@
 """The manual's commands for etcdctl and for the import. Other tests run its other examples."""
 
+import json
 import subprocess
 
+import pytest
+import yaml
+from closable import wait_until_closable
 from command_line import kvraft
-from compat import manual
+from compat import manual, tools
+from compat.clusters import addresses
 from compat.tools import environment
+from guide import Page, Shell, addresses_of
+from machines import Machines
+
+PAGE = Page("etcd.md")
+(CONNECT,) = PAGE.take("Connecting")
+(GATEWAY,) = PAGE.take("The JSON gateway", ["toml"])
+(WITH_TLS,) = PAGE.take("Connecting with TLS")
+ENABLE = [
+    *PAGE.take("1. Create the user root"),
+    *PAGE.take("2. Create a user for each program"),
+    *PAGE.take("3. Enable authentication and log in"),
+]
+(NEW_PASSWORD,) = PAGE.take("Changing a password")
+(BACKUP,) = PAGE.take("Taking a backup")
+(DISABLE,) = PAGE.take("Disabling authentication")
+(PATRONI,) = PAGE.take("Patroni", ["yaml"])
+_API_SERVER, HISTORY = PAGE.take("Kubernetes")  # test_kubernetes.py starts the API server
+SECURITY = Page("security.md")
+TAKE_THE_LEAD = """
+import json, sys
+from patroni.dcs.etcd3 import Etcd3
+from patroni.postgresql.mpp import get_mpp
+
+settings = {"namespace": "/service/", "scope": "shop", "name": "one", "loop_wait": 1}
+store = Etcd3({**settings, "ttl": 300, "retry_timeout": 60, **json.load(sys.stdin)}, get_mpp({}))
+store.get_cluster()
+assert store.attempt_to_acquire_leader()
+"""
+
+
+def test_every_block_of_the_etcd_page_has_a_test():
+    assert PAGE.untested() == []
+
+
+@pytest.fixture
+def node(tmp_path):
+    machines = Machines(tmp_path, "n1")
+    yield machines["n1"]
+    machines.end()
+
+
+def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etcdctl, tmp_path):
+    places = addresses_of([node.endpoint] * 3) | {"10.0.0.1:4381": addresses(1)[0]}
+    places |= dict.fromkeys(("/etc/kvraft", "/etc/patroni"), tmp_path)
+    shell = Shell(tmp_path, places, [etcdctl.parent])
+    _, client_tls = SECURITY.take("Enabling TLS", ["toml"])
+    *_, trust = SECURITY.take("Enabling TLS")
+    *_, certificate = SECURITY.take("3. Give each user a credential")
+
+    def start(settings, *options):
+        node.stop()
+        (file := tmp_path / "kvraft.toml").write_text(shell.here(settings))
+        node.serve("--single", "--config", str(file), *options)
+        shell.run("kvraft list --keys-only")
+
+    shell.variables["KVRAFT_ENDPOINTS"] = node.endpoint
+    start("")
+    wait_until_closable(node.endpoint)
+    shell.run(CONNECT)
+    shell.issue_certificates()
+    shell.run(trust)
+    start(GATEWAY + client_tls)
+    shell.run(WITH_TLS, *ENABLE, NEW_PASSWORD, HISTORY)
+
+    settings = yaml.safe_load(shell.here(PATRONI))["etcd3"]
+    settings["password"] = (tmp_path / "patroni.password").read_text().strip()
+    patroni = [tools.python() / "python", "-c", TAKE_THE_LEAD]
+    subprocess.run(patroni, input=json.dumps(settings), env=environment(), text=True, check=True)
+    shell.run(certificate.partition("\n")[2].replace("reports", "kube-apiserver"))
+    as_api_server = "ETCDCTL_USER= ETCDCTL_PASSWORD= etcdctl"
+    as_api_server += " --cert kube-apiserver.pem --key kube-apiserver.key"
+    shell.run(f"{as_api_server} put /registry/a b", f"{as_api_server} compaction 2")
+    assert "permission denied" in shell.execute(f"{as_api_server} get greeting")[1]
+
+    shell.run(BACKUP)
+    node.data = tmp_path / "restored"
+    start(GATEWAY + client_tls, "--restore", str(tmp_path / "backup.kvraft"))
+    assert "one" in shell.run("etcdctl get /service/shop/leader")[0]
+    shell.run(DISABLE)
 
 
 def test_a_key_imported_from_etcd_is_read_with_etcdctl(start_cluster, etcdctl):

@@ -39,7 +39,7 @@ class Member:
         settings = {
             "scope": "shop",
             "name": name,
-            "etcd3": {**shown["etcd3"], **(LOGIN if store.is_closed else {})},
+            "etcd3": {"hosts": shown["etcd3"]["hosts"], **(LOGIN if store.is_closed else {})},
             "restapi": {"listen": self._api, "connect_address": self._api},
             "watchdog": {"mode": "off"},
             "bootstrap": {

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 import threading
@@ -14,6 +13,8 @@ from pathlib import Path
 import pytest
 from closable import wait_until_closable
 from command_line import kvraft
+from guide import Page, Shell, addresses_of
+from machines import Machines
 from processes import start
 from waiting import until
 
@@ -27,10 +28,27 @@ from kvraft_client.testing import LocalCluster
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/security.md").read_text()
-BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE, re.MULTILINE | re.DOTALL)
-INTEGRATIONS, BACKUPS, USERS, DRY_RUN, ON, NODES, NEVER_OPEN, *_LATER = BLOCKS
-ROTATE, DISABLE, LEASES, QUOTAS, RANDOM, RECOVER = _LATER
+PAGE = Page("security.md")
+(ENDPOINTS,) = PAGE.take("Security")
+INSTALL, RESTART, TRUST = PAGE.take("Enabling TLS")
+PEER_TLS, CLIENT_TLS = PAGE.take("Enabling TLS", ["toml"])
+(ADMINISTRATOR,) = PAGE.take("1. Create an administrator")
+(USERS,) = PAGE.take("2. Create roles and users")
+TOKEN, PASSWORD, CERTIFICATE = PAGE.take("3. Give each user a credential")
+DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
+(ON,) = PAGE.take("5. Switch access control on")
+(CHECK,) = PAGE.take("6. Check the result")
+(OFF,) = PAGE.take("Disabling access control")
+(DISTRUST,) = PAGE.take("Disabling TLS")
+(INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
+(BACKUPS,) = PAGE.take("Backups")
+(NODES,) = PAGE.take("Compose and Kubernetes")
+(NEVER_OPEN,) = PAGE.take("A cluster that is never open")
+ROTATE = PAGE.take("Expiry and rotation")
+(DISABLE,) = PAGE.take("Revocation")
+(LEASES,) = PAGE.take("Leases")
+(QUOTAS,) = PAGE.take("Quotas")
+RANDOM, RECOVER = PAGE.take("Recovery")
 TIMEOUT_S = 60.0
 
 
@@ -129,27 +147,59 @@ def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
     assert caplog.messages == []
 
 
-class Shell:
-    """Runs the page's blocks in a folder, and keeps the variables that they export."""
+def test_every_block_of_the_security_page_has_a_test():
+    assert PAGE.untested() == []
+
+
+@pytest.fixture
+def machines(tmp_path):
+    found = Machines(tmp_path, "n1 n2 n3")
+    yield found
+    found.end()
+
+
+def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tmp_path):
+    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines.values()))
+    shell.places["-o kvraft"] = f"-o {os.getuid()}"
+    restart, caught_up = RESTART.splitlines()
+    assert restart == "systemctl restart kvraft"
+
+    def on(name, text):
+        text = text.replace("n1", name).replace("10.0.0.1", f"10.0.0.{name[1]}")
+        return shell.here(text.replace("/etc/kvraft", str(tmp_path / name / "etc")))
+
+    def restart_all(settings):
+        for name, machine in machines.items():
+            (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
+            machine.stop()
+            machine.start(list(machines.values()), "--config", str(file))
+            shell.run(on(name, caught_up))
+
+    machines.begin()
+    shell.run(ENDPOINTS, "kvraft put any-key 1")
+    shell.issue_certificates()
+    shell.run(*(on(name, INSTALL) for name in machines))
+    restart_all(PEER_TLS)
+    shell.run(TRUST)
+    restart_all(PEER_TLS.replace("peer_tls_optional = true\n", CLIENT_TLS))
+    wait_until_closable(shell.variables["KVRAFT_ENDPOINTS"], ca=tmp_path / "clients-ca.pem")
+    shell.run(ADMINISTRATOR, USERS, TOKEN, PASSWORD, CERTIFICATE, *DRY_RUN, ON, CHECK)
+
+    shell.run(OFF, DISTRUST)
+    restart_all(PEER_TLS)
+    restart_all("")
+    with machines["n1"].client() as kv:
+        assert kv.get("item/1") == "1"
+
+
+class LocalShell(Shell):
+    """A shell for a cluster on loopback addresses, which needs no TLS."""
 
     def __init__(self, cluster, folder):
-        self.cluster, self.folder = cluster, folder
-        self.variables = {"KVRAFT_ENDPOINTS": cluster.endpoints}
-
-    def run(self, block):
-        """Return the output of each `kvraft` command."""
-        printed = []
-        for line in block.replace("127.0.0.1:4379", self.cluster.nodes[0].endpoint).splitlines():
-            program, *words = shlex.split(line)
-            if program == "export":
-                self.variables.update(each.split("=") for each in words)
-            elif program == "kvraft":
-                done = kvraft("--timeout", "60", *words, folder=self.folder, **self.variables)
-                assert done.exit_code == 0, (line, done.output)
-                printed.append(done.stdout)
-            else:
-                subprocess.run(["bash", "-c", line], cwd=self.folder, check=True)
-        return printed
+        endpoints = [each.endpoint for each in cluster.nodes]
+        super().__init__(folder, {**addresses_of(endpoints), "127.0.0.1:4379": endpoints[0]})
+        self.cluster = cluster
+        self.run(ENDPOINTS)
 
     def client(self, token, endpoints=None):
         endpoints = endpoints or self.cluster.endpoints
@@ -170,24 +220,21 @@ def assert_closed(shell, cluster):
 
 def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     wait_until_closable(cluster.endpoints)
-    shell = Shell(cluster, tmp_path)
-    shell.run(USERS)
-    assert shell.run(DRY_RUN)[-1] == "allowed by role billing: read price/*\n"
-    assert shell.run(ON)[-1] == "mode: on\nusers: 2\nadmins: alice\n"
-    shell.run(NODES + QUOTAS + INTEGRATIONS + BACKUPS)
+    shell = LocalShell(cluster, tmp_path)
+    shell.run(ADMINISTRATOR, USERS, TOKEN, ON, NODES, QUOTAS, INTEGRATIONS, BACKUPS)
     assert (tmp_path / "nightly.backup").stat().st_size
     with shell.client("billing.token") as kv:
         kv.put("item/1", "1")
         lease_id = kv.leases.grant(600).lease_id
-        assert " billing " in shell.run(ROTATE)[1]
+        assert " billing " in shell.run(*ROTATE)[2]
         assert kv.access.whoami().token_id != 4
     assert_the_rollout_script_sees_all_voters(cluster, (tmp_path / "status.token").read_text())
-    assert f"{lease_id} " in shell.run(DISABLE + LEASES)[1]
+    assert f"{lease_id} " in shell.run(DISABLE, LEASES)[1]
 
     (tmp_path / "alice.token").unlink()
     shell.run(RANDOM)
     local_cluster.stop([cluster.nodes[0]])
-    assert "`--recovery-token-file recovery.token`" in PAGE
+    assert "`--recovery-token-file recovery.token`" in PAGE.text
     start(cluster, "--recovery-token-file", str(tmp_path / "recovery.token"))
     shell.run(RECOVER)
     other = shell.client("recovery.token", cluster.nodes[1].endpoint)
@@ -216,7 +263,7 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
 
 
 def test_the_security_page_closes_a_cluster_that_was_never_open(cluster, tmp_path):
-    shell = Shell(cluster, tmp_path)
+    shell = LocalShell(cluster, tmp_path)
     shell.run(RANDOM)
     local_cluster.stop([cluster.nodes[0]])
     options = ("--require-access-control", "--recovery-token-file", tmp_path / "recovery.token")
