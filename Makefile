@@ -119,7 +119,8 @@ docs: ## regenerate docs/reference/ and the membership diagram, and build the si
 	@scripts/bootstrap.sh docs
 	@$(BIN)/python -m scripts.reference
 	@$(BIN)/python -m scripts.generate_state_diagram
-	@$(BIN)/mkdocs build
+	@$(BIN)/python -m scripts.stage_site
+	@$(BIN)/zensical build --clean
 
 clean: ## remove .venv and all build and test artifacts, but not .kvraft/
-	@rm -rf .venv build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis runs
+	@rm -rf .venv build dist .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis runs
