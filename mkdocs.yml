@@ -1,14 +1,15 @@
+# Read by Zensical, which `make docs` runs.
 site_name: kvraft
 site_description: A Raft-replicated key-value store with compare-and-set, leases and fenced locks
+docs_dir: build/pages  # written by scripts/stage_site.py
 site_dir: build/site
 strict: true
 use_directory_urls: false  # the site also works when it is opened from the disk
-hooks: [scripts/site_hooks.py]
 plugins: [search, offline]
-validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
+validation: {invalid_links: true, invalid_link_anchors: true}
 
 theme:
-  name: material
+  variant: classic
   font: false
   features: [navigation.tabs, navigation.sections, navigation.footer, content.code.copy, search.highlight]
   palette:

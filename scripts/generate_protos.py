@@ -31,7 +31,7 @@ def require_tools() -> None:
     if found != TOOLS_VERSION:
         raise SystemExit(
             f"generate_protos: needs grpcio-tools=={TOOLS_VERSION}, found {found}; "
-            f"run: pip install grpcio-tools=={TOOLS_VERSION}"
+            f"with Python 3.13 or older, run: pip install grpcio-tools=={TOOLS_VERSION}"
         )
 
 

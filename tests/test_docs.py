@@ -22,6 +22,7 @@ from kvraft_client.policy.progress import WATCH_RETRY
 from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings
 from kvraft_client.values import ClientWarningCode
 from scripts.generate_state_diagram import diagram
+from scripts.stage_site import site_paths
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -123,6 +124,13 @@ def test_every_page_is_found_from_the_readme() -> None:
             left += [(page.parent / link).resolve() for link in links]
 
     assert [page.name for page in PAGES if page not in found] == []
+
+
+def test_every_page_is_in_the_navigation_of_the_site() -> None:
+    navigation = (ROOT / "mkdocs.yml").read_text().partition("\nnav:\n")[2]
+    pages = [str(path) for path in site_paths().values() if path.suffix == ".md"]
+
+    assert sorted(re.findall(r"[\w/-]+\.md", navigation)) == sorted(pages)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)

@@ -17,6 +17,9 @@ MODULES = [
     for path in sorted(ROOT.glob("protos/kvraft/*/*.proto"))
     for suffix in ("_pb2", "_pb2_grpc")
 ]
+needs_generator = pytest.mark.skipif(
+    sys.version_info >= (3, 14), reason="the pinned grpcio-tools has no wheel for this Python"
+)
 
 
 def check(protos: Path) -> subprocess.CompletedProcess[str]:
@@ -24,6 +27,7 @@ def check(protos: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+@needs_generator
 def test_the_generated_code_is_what_the_protos_say() -> None:
     done = check(ROOT / "protos")
     assert done.returncode == 0, done.stderr
@@ -41,6 +45,7 @@ def protos(tmp_path: Path) -> Path:
     return Path(shutil.copytree(ROOT / "protos", tmp_path / "protos"))
 
 
+@needs_generator
 def test_drift_is_found_in_each_of_its_forms(protos: Path) -> None:
     files = protos / "kvraft" / "v1"
     kv = files / "kv_messages.proto"
