@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow long quick frameworks interop compat containers versions lint chart platforms coverage chaos calls orders bench simulate fuzz protos docs clean
+.PHONY: help up down test smoke slow long quick frameworks interop compat containers versions lint chart platforms coverage chaos calls orders bench scale simulate fuzz protos docs clean
 
 BIN := .venv/bin
 IGNORED := --ignore-glob "tests/frameworks/test_*" --ignore tests/interop --ignore tests/compat --ignore tests/containers
@@ -109,6 +109,10 @@ simulate: ## run the simulator with 1,000 seeds
 bench: ## run the benchmarks, comparing with other stores if installed; PART="cas reads unary" selects parts
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks $(PART)
+
+scale: ## run production-size loads beside etcd (about 2.5 hours); PART="watches leases" selects parts
+	@scripts/bootstrap.sh dev
+	@$(BIN)/python -m benchmarks.at_scale $(PART)
 
 protos: ## generate the stubs from protos/, and the sync client from the async one
 	@scripts/bootstrap.sh dev

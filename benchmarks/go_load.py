@@ -23,7 +23,6 @@ from benchmarks.contenders import (
 from benchmarks.releases import ROOT
 
 SOURCES = ROOT / "benchmarks" / "go_client"
-PROGRAM = ROOT / "build" / "go_client"
 WORKLOADS = {
     GO_CAS: "cas",
     GO_READ: "read",
@@ -41,14 +40,15 @@ def has_go() -> bool:
 
 
 @cache
-def build() -> Path:
-    """Build the Go client once per process, and return its path."""
-    PROGRAM.parent.mkdir(exist_ok=True)
+def build(sources: Path = SOURCES) -> Path:
+    """Build a Go program once per process, and return its path."""
+    program = ROOT / "build" / sources.name
+    program.parent.mkdir(exist_ok=True)
     # Another run may be executing the previous build, so replace the file atomically.
-    with tempfile.TemporaryDirectory(dir=PROGRAM.parent) as folder:
-        built = Path(folder) / PROGRAM.name
-        subprocess.run(["go", "build", "-buildvcs=false", "-o", built], cwd=SOURCES, check=True)
-        return built.replace(PROGRAM)
+    with tempfile.TemporaryDirectory(dir=program.parent) as folder:
+        built = Path(folder) / program.name
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", built], cwd=sources, check=True)
+        return built.replace(program)
 
 
 def go_client(

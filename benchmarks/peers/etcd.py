@@ -39,33 +39,61 @@ def version(binary: str) -> str:
     return "etcd " + told.stdout.split("etcd Version:")[1].split()[0]
 
 
+class EtcdCluster:
+    """Three etcd servers with default settings, which can be killed and started one by one."""
+
+    def __init__(self, binary: str, directory: Path) -> None:
+        self._binary, self._directory = binary, directory
+        base = free_base_port(3, PORT_STEP)
+        self._ports = [base + number * PORT_STEP for number in range(3)]
+        self.endpoints = [f"{HOST}:{port}" for port in self._ports]
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        """The running servers, by their position in `endpoints`."""
+
+    def pid(self, number: int) -> int:
+        """Return the process ID of a running server."""
+        return self.processes[number].pid
+
+    def start(self, number: int) -> None:
+        """Start a server, without waiting until it is ready."""
+        peers = [f"http://{HOST}:{port + 1}" for port in self._ports]
+        members = ",".join(f"e{each}={url}" for each, url in enumerate(peers))
+        name, client, peer = f"e{number}", f"http://{self.endpoints[number]}", peers[number]
+        command = [self._binary, "--name", name, "--data-dir", str(self._directory / name)]
+        command += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        command += ["--initial-cluster", members, "--log-level", "error"]
+        with (self._directory / "log").open("ab") as log:
+            # Linux shares the processors between sessions, and each kvraft node has its own.
+            process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        self.processes[number] = process
+
+    def kill(self, number: int) -> None:
+        """Send SIGKILL to a server, and wait until it has exited."""
+        process = self.processes.pop(number)
+        process.kill()
+        process.wait()
+
+
+@contextlib.contextmanager
+def etcd_cluster(binary: str) -> Iterator[EtcdCluster]:
+    """Start three etcd servers; stop them and delete their data on exit."""
+    with tempfile.TemporaryDirectory(prefix="etcd-bench-") as directory:
+        cluster = EtcdCluster(binary, Path(directory))
+        try:
+            for number in range(len(cluster.endpoints)):
+                cluster.start(number)
+            yield cluster
+        finally:
+            for number in list(cluster.processes):
+                cluster.kill(number)
+
+
 @contextlib.contextmanager
 def etcd_servers(binary: str) -> Iterator[Servers]:
-    """Start three etcd servers with default settings; stop them and delete their data on exit."""
-    directory = Path(tempfile.mkdtemp(prefix="etcd-bench-"))
-    base = free_base_port(3, PORT_STEP)
-    ports = {f"e{i}": base + i * PORT_STEP for i in range(3)}
-    members = ",".join(f"{name}=http://{HOST}:{port + 1}" for name, port in ports.items())
-    processes = []
-    try:
-        with (directory / "log").open("wb") as log:
-            for name, port in ports.items():
-                client, peer = f"http://{HOST}:{port}", f"http://{HOST}:{port + 1}"
-                command = [binary, "--name", name, "--data-dir", str(directory / name)]
-                command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-                command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-                command += ["--initial-cluster", members, "--log-level", "error"]
-                # Linux shares the processors between sessions, and each kvraft node has its own.
-                process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
-                processes.append(process)
-            endpoints = [f"{HOST}:{port}" for port in ports.values()]
-            yield Servers(endpoints, [each.pid for each in processes])
-    finally:
-        for process in processes:
-            process.kill()
-        for process in processes:
-            process.wait()
-        shutil.rmtree(directory, ignore_errors=True)
+    """Like `etcd_cluster`, for a measurement that kills no server."""
+    with etcd_cluster(binary) as cluster:
+        yield Servers(cluster.endpoints, [each.pid for each in cluster.processes.values()])
 
 
 class EtcdClient:
