@@ -14,6 +14,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict, SortedList
 
 from kvraft.core.commands import Reason
+from kvraft.core.expiry_queue import ExpiryQueue
 from kvraft.core.keyspace import Owners, Table
 from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS, SORTED_LEASE_KEYS, ApplyLimits
 from kvraft.core.results import Refused
@@ -38,8 +39,6 @@ LeaseRecord = tuple[int, int, bytes | None, bool]
 one, and would visit every lease in each full collection.
 """
 
-_ID_BITS = 63
-_ID_MASK = (1 << _ID_BITS) - 1
 _OWN_IDS_END = 1 << 48
 """Upper bound of generated lease IDs. IDs that clients choose above it cannot collide with them."""
 
@@ -92,8 +91,7 @@ class Leases:
         self.granted_count = 0
         self.next_id = next_id
         self._attached: dict[int, set[bytes] | SortedList] = {}
-        # Each item packs (deadline, id) into one int, which needs a third of a tuple's memory.
-        self._due = SortedList()
+        self._due = ExpiryQueue()
         self._ttls = SortedDict()  # ttl_ms -> number of leases
         self._etcd_ttls = SortedDict()  # the same for etcd's leases, which ignore `ttl_max_ms`
 
@@ -193,7 +191,7 @@ class Leases:
         """Add a lease with an unused ID. Pass `key` if the lease only implements that key's TTL."""
         assert self.table.get(lease_id) is None, lease_id
         self.table.put(lease_id, (ttl_ms, deadline_ms, key, is_etcd))
-        self._due.add(deadline_ms << _ID_BITS | lease_id)
+        self._due.add(deadline_ms, lease_id)
         ttls = self._etcd_ttls if is_etcd else self._ttls
         ttls[ttl_ms] = ttls.get(ttl_ms, 0) + 1
         if key is None:
@@ -206,15 +204,15 @@ class Leases:
             return None
         ttl_ms, old_deadline_ms, key, is_etcd = record
         if (deadline_ms := now_ms + ttl_ms) != old_deadline_ms:
-            self._due.remove(old_deadline_ms << _ID_BITS | lease_id)
-            self._due.add(deadline_ms << _ID_BITS | lease_id)
+            self._due.remove(old_deadline_ms, lease_id)
+            self._due.add(deadline_ms, lease_id)
             self.table.put(lease_id, (ttl_ms, deadline_ms, key, is_etcd))
         return ttl_ms
 
     def end(self, lease_id: int) -> list[bytes]:
         """Remove a live lease and return its sorted keys."""
         ttl_ms, deadline_ms, key, is_etcd = self.table.remove(lease_id)
-        self._due.remove(deadline_ms << _ID_BITS | lease_id)
+        self._due.remove(deadline_ms, lease_id)
         ttls = self._etcd_ttls if is_etcd else self._ttls
         count = ttls[ttl_ms]
         if count == 1:
@@ -251,12 +249,10 @@ class Leases:
 
     def due(self, now_ms: int) -> Iterator[int]:
         """Iterate over expired leases by (deadline, id). Do not remove leases while iterating."""
-        for item in self._due.irange(None, (now_ms + 1) << _ID_BITS, inclusive=(True, False)):
-            yield item & _ID_MASK
+        return self._due.due(now_ms)
 
     def next_deadline_ms(self) -> int | None:
-        first: int | None = self._due[0] if self._due else None
-        return None if first is None else first >> _ID_BITS
+        return self._due.first_deadline_ms()
 
     def smallest_ttl_ms(self) -> int | None:
         smallest: int | None = self._ttls.peekitem(0)[0] if self._ttls else None
