@@ -93,13 +93,16 @@ class Origin(NamedTuple):
     """Whether the connection has many calls."""
     is_over_share: Callable[[], bool] = bool
     """Returns whether the client is one of many strangers at its address."""
+    is_urgent: bool = False
+    """Whether the handler renews leases, and therefore never counts as heavy."""
 
 
 UNKNOWN_ORIGIN: Final = Origin()
 
 
 def _class_of(origin: Origin, recent_s: float) -> Priority:
-    return Priority.HEAVY if origin.is_heavy or recent_s >= HEAVY_STEP_S else Priority.LIGHT
+    is_heavy = origin.is_heavy or recent_s >= HEAVY_STEP_S
+    return Priority.HEAVY if is_heavy and not origin.is_urgent else Priority.LIGHT
 
 
 class _Class:
@@ -258,7 +261,7 @@ class Scheduler:
         if its origin is heavy or if its recent steps were long, and else as LIGHT. A cancelled
         handler is LIGHT too, because no budget counts the memory that it holds until it ends.
         """
-        connection, _, is_over_share = origin
+        connection, is_over_share = origin.connection, origin.is_over_share
         recent_s, awaits_turn = 0.0, False
         error: BaseException | None = None
         try:

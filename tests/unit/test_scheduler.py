@@ -296,6 +296,7 @@ async def test_the_tasks_of_connections_alternate_and_each_connection_keeps_its_
         (Origin(), MS, Priority.LIGHT),
         (Origin(), 3 * MS, Priority.HEAVY),
         (Origin(is_heavy=True), MS, Priority.HEAVY),
+        (Origin(is_heavy=True, is_urgent=True), 3 * MS, Priority.LIGHT),
         (Origin(is_over_share=lambda: True), MS, Priority.STRANGER),
     ],
 )
