@@ -79,6 +79,7 @@ class Housekeeping:
             self.memory_limit = limit
         replica = self._replica
         replica.tell_peers(self.memory_limit)
+        replica.fit_watches(self.memory_limit)
         leads = replica.leader == replica.name
         shortage = replica.admission.memory.shortage(replica.machine) if leads else None
         if shortage is not None and not self._is_short:

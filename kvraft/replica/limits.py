@@ -147,8 +147,9 @@ class ReplicaLimits:
     """
     watches: int = 1 << 19
     """Maximum number of watches on a node whose memory limit is unknown. Other nodes allow as many
-    watches as fit into an eighth of their memory, at 2 KiB each, and at least 10,000. A watch
-    counts once more for each KiB in the bounds of its range.
+    watches as fit into an eighth of their memory, and into the memory that the store does not need,
+    at 2 KiB each, and at least 10,000. A watch counts once more for each KiB in the bounds of its
+    range.
     """
     watch_message_bytes: int = 128 << 10
     """Maximum size of the events in one watch message. A larger event gets a message of its own."""

@@ -51,6 +51,24 @@ class _Node:
         self.ends[first:last] = [row[2] for row in rows]
         self.reach = list(accumulate(self.ends, max))
 
+    def insert(self, at: int, entry: Any, span: _Span) -> None:
+        """Insert a range's entry into a leaf."""
+        start, end = span
+        self.entries.insert(at, entry)
+        self.spans.insert(at, span)
+        self.starts.insert(at, start)
+        self.ends.insert(at, end)
+        self.reach.insert(at, self.reach[at - 1] if at else end)
+        self.extend_reach(at, end)
+
+    def extend_reach(self, at: int, end: Any) -> None:
+        """Note that the entry at a position has a range with this end."""
+        self.ends[at] = max(self.ends[at], end)
+        reach = self.reach
+        reach[at] = max(reach[at], end)
+        while (at := at + 1) < len(reach) and end > reach[at]:
+            reach[at] = end
+
     def rows(self) -> list[tuple[Any, _Span, Any]]:
         """Return the rows for this node in its parent: none if it is empty, two if it splits."""
         nodes = [self] if self.entries else []
@@ -78,8 +96,11 @@ class RangeIndex(Generic[T]):
         at = bisect_left(leaf.spans, span)
         if leaf.spans[at : at + 1] == [span]:
             leaf.entries[at].append(item)
-        else:
-            leaf.splice(at, at, [([item], span, span[1])])
+            return
+        leaf.insert(at, [item], span)
+        for node, number in path:
+            node.extend_reach(number, span[1])
+        if not at or len(leaf.entries) > NODE_ENTRIES:
             self._repair(path)
 
     def remove(self, start: bytes, end: bytes | None, item: T) -> None:

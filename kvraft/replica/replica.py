@@ -626,6 +626,12 @@ class Replica:
         needed = partial(self.admission.memory.needed_bytes, self.machine, memory_limit)
         self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
 
+    def fit_watches(self, memory_limit: int) -> None:
+        """Keep new watches out of the memory that the store needs."""
+        if memory_limit:
+            needed = self.admission.memory.needed_bytes(self.machine, memory_limit)
+            self.watches.fit_into(memory_limit - needed)
+
     def _update_limits(self) -> None:
         limits, status = self.reports.memory_limits(), self.consensus.status()
         counted = {status.name, *(peer.name for peer in status.peers if not peer.is_learner)}
@@ -712,7 +718,7 @@ class Replica:
         room = max(contents + allowed - memory.needed_bytes(self.machine, allowed), 0)
         waiting = max(len(retries.writes.waiting), len(retries.others.waiting))
         return {
-            "watches": (self.watches.weight, limits.watches),
+            "watches": (self.watches.weight, self.watches.limit),
             "lock_streams": (len(self.locks), limits.lock_streams),
             "readers": (self._readers.count, limits.readers),
             "forwarded": (self._forwarder.unanswered, limits.forwarded),

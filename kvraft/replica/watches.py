@@ -15,7 +15,7 @@ from kvraft.core.large_events import CommandEvents, LargeEvents
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
-from kvraft.replica.limits import WATCH_BYTES, ReplicaLimits
+from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
 from kvraft.replica.range_index import RangeIndex
 from kvraft.replica.watch_pages import Page, Pages
@@ -284,9 +284,9 @@ class Topics:
     def shrink(self, topic: Topic, keep: int | None = None) -> None:
         """Drop the events that a group has read, and all but the newest `keep` revisions."""
         before = topic.size_bytes
-        topic.trim()
         if keep is not None:
             topic.cut(keep)
+        topic.trim()  # after the cut, which can leave no reader for the remaining events
         self.size_bytes -= before - topic.size_bytes
         if not topic.size_bytes:
             self.buffering.pop(topic, None)
@@ -423,6 +423,11 @@ class Watcher:
         self._skip_sent()
         rest, self._rest = self._rest, None
         return Message(changes, self.position, is_mark=False, rest=rest) if changes else None
+
+    def wait_if_idle(self) -> bool:
+        """Return whether `take` would return None. If so, `on_news` is called as after `take`."""
+        self._waiting = self.is_idle and not self._mark and self.ended is None
+        return self._waiting
 
     def wake(self) -> None:
         if self._waiting:
@@ -613,8 +618,8 @@ WATCH_ENDS = (
 WAKE_S = 1e-4
 """Estimate of the time that a woken watch needs to send a message."""
 AT_ONCE = 256
-"""Number of watches that a change of rights or a shutdown reaches at once. The others follow in
-steps, but a watch's rights are checked before it sends another message.
+"""Number of watches that a change of rights, a snapshot or a shutdown reaches at once. The others
+follow in steps, but a watch's rights are checked before it sends another message.
 """
 PROGRESS_STEPS = 64
 """Progress notifications are up to 1/64 of their interval late, so that watches share deadlines."""
@@ -669,7 +674,8 @@ class WatchHub:
         self.now = alarm.now
         self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
         self.weight = 0
-        """The total weight of the open watches, which `limits.watches` bounds."""
+        """The total weight of the open watches, which `limit` bounds."""
+        self._fitting = limits.watches
         self._alarm = alarm
         self._scheduler = scheduler = alarm.scheduler
         self._topics = Topics()
@@ -682,11 +688,16 @@ class WatchHub:
         self._news: dict[Topic, None] = {}
         self._unmatched: list[tuple[Revision, CommandEvents, OrderedDict[Topic, bool]]] = []
         """Large revisions, oldest first, with the groups that they are not yet matched to."""
+        self._outdated: OrderedDict[Topic, int] = OrderedDict()
+        """The groups that have yet to learn of an installed snapshot, with their last revision."""
+        self._revoked: dict[Watcher, Refused] = {}
+        """The watches that `revoke_all` has yet to close."""
         self._matching = Job(scheduler, Priority.HEAVY, self.match_some)
         self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
         self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
         self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
         self._to_check = _Sweep(scheduler, Priority.BULK, self.check_rights)
+        self._to_revoke = _Sweep(scheduler, Priority.BULK, self.check_rights)
         self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
         self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
         self._near_compaction = _Sweep(scheduler, Priority.BULK, self._mark_before_compaction)
@@ -703,6 +714,11 @@ class WatchHub:
 
     def __len__(self) -> int:
         return len(self._watchers)
+
+    @property
+    def limit(self) -> int:
+        """The total weight up to which new watches are admitted."""
+        return min(self.limits.watches, self._fitting)
 
     def lag(self) -> int:
         """Return the number of revisions by which the slowest watch lags behind the store."""
@@ -772,17 +788,21 @@ class WatchHub:
         known, self._known = self._known, self.past().revision
         known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
         self._unmatched.clear()
-        for topic in list(self._topics.buffering):
-            self._topics.shrink(topic, 0)
-        for topic in self._topics:
-            for reader in topic.readers:
-                reader.fall_behind(known)
-            topic.readers.clear()
         self._news.clear()
+        outdated, self._outdated = self._outdated, OrderedDict.fromkeys(self._topics, known)
+        self._outdated.update(outdated)
+        for topic in list(islice(self._outdated, AT_ONCE)):
+            self.match(topic)
+        if self._outdated:
+            self._matching.wake()
         self._review_rights(self.past())
 
     def match_some(self) -> bool:
-        """Match large revisions to the watches for one slice, and return whether more is left."""
+        """Call `match` for one slice, and return whether more groups of watches need it."""
+        while self._outdated:
+            self.match(next(iter(self._outdated)))
+            if self._scheduler.should_yield():
+                return True
         while self._unmatched:
             _, _, topics = self._unmatched[0]
             if not topics:
@@ -822,10 +842,16 @@ class WatchHub:
                 self._alarm_at = self._flush_at
                 self._alarm.wake_in(self._flush_at - now)
 
+    def fit_into(self, free_bytes: int) -> None:
+        """Admit only as many watches as fit into the memory that the store does not need."""
+        self._fitting = max(free_bytes // WATCH_BYTES, LEAST_WATCHES)
+
     def revoke_all(self, refused: Refused) -> None:
         """Close all watches, because no client may use this node any more."""
-        for watcher in list(self._watchers):
-            self._revoke(watcher, refused)
+        self._revoked = dict.fromkeys(self._watchers, refused)
+        for watcher in list(islice(self._revoked, AT_ONCE)):
+            self.check_rights(watcher)
+        self._to_revoke.replace(self._revoked)
 
     def stop(self, message: str) -> None:
         """Close all watches and reject new ones, because the node is shutting down."""
@@ -838,11 +864,21 @@ class WatchHub:
 
     def check_rights(self, watcher: Watcher) -> None:
         """End a watch if it has lost its right in a change that it has not been checked for."""
-        if watcher in self._permits.unchecked:
+        if watcher in self._revoked:
+            self._revoke(watcher, self._revoked[watcher])
+        elif watcher in self._permits.unchecked:
             self._permits.check_now(watcher, self.past())
 
     def match(self, topic: Topic) -> None:
-        """Buffer the large revisions that a group lacks. Call this before using its buffer."""
+        """Tell a group of the snapshot and the large revisions that it has not been matched to.
+
+        Call this before using the group's buffer.
+        """
+        if self._outdated and (known := self._outdated.pop(topic, None)) is not None:
+            self._topics.shrink(topic, 0)
+            for reader in topic.readers:
+                reader.fall_behind(known)
+            topic.readers.clear()
         for revision, events, topics in self._unmatched:
             if topics.pop(topic, False) and topic.readers:
                 _, start, end = topic.keys
@@ -860,6 +896,7 @@ class WatchHub:
         self.weight -= topic.spec.weight()
         for group in (self._behind, self._needing_leader, self._wanting_progress, topic.readers):
             group.pop(watcher, None)
+        self._revoked.pop(watcher, None)
         self._marks.discard(watcher)
         self._permits.discard(watcher)
         if watcher.next_chunk >= 0 and not watcher.is_idle:
@@ -890,7 +927,7 @@ class WatchHub:
     def _denied(self, spec: WatchSpec) -> RequestFailure | None:
         if self._stopped is not None:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
-        limit = self.limits.watches
+        limit = self.limit
         if self.weight + spec.weight() > limit:
             text = (
                 f"too many watches are open on this node (limit {limit}); use another node, "
@@ -936,8 +973,10 @@ class WatchHub:
                 for topic in topics:
                     found.setdefault(topic, []).append(change)
         for topic, changes in found.items():
-            if self._unmatched:
+            if self._unmatched or self._outdated:
                 self.match(topic)
+            if not topic.readers:  # they have fallen behind since the events were matched
+                continue
             chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
             self._topics.buffer(topic, chunk)
             self._news[topic] = None

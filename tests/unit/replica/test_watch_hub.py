@@ -11,8 +11,9 @@ from kvraft.core.commands import Reason
 from kvraft.core.history import Chunk
 from kvraft.core.results import Refused
 from kvraft.replica.credentials import Permit
+from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.watches import Kind, Message, WatchEnd, WatchSpec
+from kvraft.replica.watches import AT_ONCE, Kind, Message, WatchEnd, WatchSpec
 
 
 @pytest.fixture
@@ -505,3 +506,51 @@ def test_a_watch_that_a_change_of_rights_has_not_reached_sends_nothing() -> None
     assert (watchers[-1].take(), watchers[-2].take_through(3)) == (None, None)
     harness.loop.iterate()
     assert {watcher.ended.reason for watcher in watchers} == {Reason.PERMISSION_DENIED}
+
+
+def many_idle_watches() -> tuple[WatchHubHarness, list]:
+    harness = WatchHubHarness(replace(SMALL, watches=10_000))
+    watchers = [harness.open(WatchSpec(Kind.KEY, b"%d" % n)) for n in range(AT_ONCE + 3)]
+    for watcher in watchers:
+        drain(watcher)
+    return harness, watchers
+
+
+def test_a_snapshot_reaches_many_watches_in_steps_and_none_misses_an_event() -> None:
+    harness, (*_, written, closed, idle) = many_idle_watches()
+    newer = harness.past.successor()
+    newer.write(*(put(each.topic.spec.start) for each in (written, closed, idle)))
+    harness.past = newer
+    harness.hub.replaced()
+    assert harness.hub.fell_behind == AT_ONCE
+    harness.past = newer.successor()
+    harness.hub.replaced()
+    harness.write(put(written.topic.spec.start))
+    closed.close()
+    assert closed.ended.resume_revision == 2
+    harness.settle()
+    assert harness.called[idle] == 1
+    assert [len(keys(drain(each))) for each in (written, idle)] == [2, 1]
+    assert harness.hub._topics.size_bytes == 0
+
+
+def test_all_rights_are_revoked_in_steps_but_no_watch_sends_another_event() -> None:
+    harness, (*_, written, idle) = many_idle_watches()
+    harness.write(put(written.topic.spec.start))
+    harness.settle()
+    harness.hub.revoke_all(Refused(Reason.PERMISSION_DENIED, "locked"))
+    assert len(harness.hub) == 3
+    assert written.take() is None
+    harness.settle()
+    assert (len(harness.hub), idle.ended.reason) == (0, Reason.PERMISSION_DENIED)
+
+
+def test_watches_get_only_the_memory_that_the_store_does_not_need(rig) -> None:
+    replica, allowed = rig.replica, 200 << 20
+    free = allowed - replica.admission.memory.needed_bytes(replica.machine, allowed)
+    replica.fit_watches(allowed)
+    assert LEAST_WATCHES < replica.watches.limit == free // WATCH_BYTES
+    replica.fit_watches(allowed // 4)
+    assert replica.watches.limit == LEAST_WATCHES
+    replica.fit_watches(allowed * 100)
+    assert replica.watches.limit == ReplicaLimits().watches
