@@ -6,9 +6,10 @@ renewal that has already been sent, because that renewal's TTL may have begun be
 was sent. It waits for the next renewal instead.
 """
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from math import inf
 
 from kvraft.core.access_commands import Caller as User
@@ -16,12 +17,36 @@ from kvraft.core.commands import As, Command, LeaseKeepAlive, Outcome, Reason, R
 from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import RENEWED_LEASES
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import SKIPPED, LeaseResult, RenewalResult
+from kvraft.core.results import SKIPPED, LeaseResult, Refused, RenewalResult, Result
+from kvraft.core.rights import AccessDenial
 from kvraft.core.versions import MANY_LEASES_SINCE
+from kvraft.replica.batcher import renewed_by
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 
 _KeepAlive = Caller[Answer | RequestFailure]
+
+
+def result_for(lease_id: int, ttl_ms: int) -> LeaseResult | Refused:
+    """Return the result of a lease's keepalive, given the lease's TTL in a `RenewalResult`."""
+    return LeaseResult(lease_id, ttl_ms, ttl_ms) if ttl_ms else lease_not_found(lease_id)
+
+
+class _Several(_KeepAlive):
+    """The caller of a `RenewLeases`. Its leases can be spread over several renewals."""
+
+    __slots__ = ("_lease_ids", "denial", "left", "ttls_ms")
+
+    def __init__(self, lease_ids: tuple[int, ...], deadline: float, done: Done) -> None:
+        super().__init__(deadline, done)
+        self._lease_ids, self.left = lease_ids, len(lease_ids)
+        self.ttls_ms: dict[int, int] = {}
+        self.denial: AccessDenial | None = None
+
+    def answer(self, last: Answer) -> Answer:
+        """Return the answer for all leases, given the answer of the last renewal."""
+        result = RenewalResult(tuple(map(self.ttls_ms.__getitem__, self._lease_ids)))
+        return Answer(result, last.revision, last.index, self.denial)
 
 
 class _Group:
@@ -30,13 +55,9 @@ class _Group:
     __slots__ = ("by_lease", "expiry_ms")
 
     def __init__(self) -> None:
-        self.by_lease: dict[int, list[_KeepAlive]] = {}
+        self.by_lease: defaultdict[int, list[_KeepAlive]] = defaultdict(list)
         self.expiry_ms: float = inf
         """The cluster time at which the first of these leases would expire."""
-
-    def add(self, lease_id: int, keepalives: list[_KeepAlive], expiry_ms: float) -> None:
-        self.by_lease.setdefault(lease_id, []).extend(keepalives)
-        self.expiry_ms = min(self.expiry_ms, expiry_ms)
 
 
 class KeepAlives:
@@ -52,21 +73,34 @@ class KeepAlives:
         self._send_at = -inf
         self.ready: dict[User | None, _Group] = {}
         """The keepalives that the next `flush` sends."""
-        self._in_flight: dict[tuple[User | None, int], _Group] = {}
+        self._in_flight: dict[User | None, dict[int, _Group]] = {}
         """For each renewal in flight, the group that collects the keepalives which repeat it."""
         self._repeats: set[_Group] = set()  # those of the above that are not empty
         self.deadlines: Deadlines[_KeepAlive] = Deadlines()
 
-    def add(self, user: User | None, lease_id: int, deadline: float, done: Done) -> None:
-        """Accept a keepalive for a lease that exists in this node's state. Call `flush` next."""
-        keepalive: _KeepAlive = Caller(deadline, done)
+    def add(self, command: Command, deadline: float, done: Done) -> None:
+        """Accept a keepalive or a `RenewLeases`, which may name its caller. Call `flush` next."""
+        user, bare = (
+            (command.caller, command.command) if isinstance(command, As) else (None, command)
+        )
+        lease_ids = renewed_by(bare)
+        is_one = isinstance(bare, LeaseKeepAlive)
+        keepalive = Caller(deadline, done) if is_one else _Several(lease_ids, deadline, done)
         self.deadlines.add(keepalive)
-        group = self._in_flight.get((user, lease_id))
-        if group is None:
-            group = self._ready_group(user)
-        else:
-            self._repeats.add(group)
-        group.add(lease_id, [keepalive], self._machine().first_expiry_ms((lease_id,)))
+        in_flight, expiry_ms = (
+            self._in_flight.get(user, {}),
+            self._machine().first_expiry_ms(lease_ids),
+        )
+        ready = self.ready.get(user) or _Group()
+        for lease_id in lease_ids:
+            group = in_flight.get(lease_id, ready)
+            group.by_lease[lease_id].append(keepalive)
+            if group is not ready:
+                group.expiry_ms = min(group.expiry_ms, expiry_ms)
+                self._repeats.add(group)
+        if ready.by_lease:
+            ready.expiry_ms = min(ready.expiry_ms, expiry_ms)
+            self.ready[user] = ready
 
     def flush(self, now: float) -> None:
         """Send the ready keepalives, unless others were sent within the last `gather_ms`."""
@@ -89,12 +123,9 @@ class KeepAlives:
             text = "the deadline passed before the renewal of the lease was committed"
             keepalive.finish(RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
-    def _ready_group(self, user: User | None) -> _Group:
-        return self.ready.get(user) or self.ready.setdefault(user, _Group())
-
     def _renew(self, user: User | None, leases: dict[int, list[_KeepAlive]]) -> None:
         repeats, lease_ids = _Group(), tuple(leases)
-        self._in_flight.update({(user, lease_id): repeats for lease_id in lease_ids})
+        self._in_flight.setdefault(user, {}).update(dict.fromkeys(lease_ids, repeats))
         command = RenewLeases(lease_ids) if len(lease_ids) > 1 else LeaseKeepAlive(*lease_ids)
         deadline = max([each.deadline for keepalives in leases.values() for each in keepalives])
         done = partial(self._on_outcome, user, leases, repeats)
@@ -107,32 +138,65 @@ class KeepAlives:
         repeats: _Group,
         outcome: Answer | RequestFailure,
     ) -> None:
-        self._repeats.discard(repeats)
+        in_flight = self._in_flight[user]
         for lease_id in leases:
-            del self._in_flight[user, lease_id]
-        for lease_id, keepalives in repeats.by_lease.items():
-            self._ready_group(user).add(lease_id, keepalives, repeats.expiry_ms)
-        if not (isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult)):
-            for keepalives in leases.values():
-                self._finish(keepalives, outcome)
-            return
-        for (lease_id, keepalives), ttl_ms in zip(
-            leases.items(), outcome.result.ttls_ms, strict=True
-        ):
-            if ttl_ms == SKIPPED:  # a command of its own is authorized, and audited, in full
-                self._renew_alone(user, lease_id, keepalives)
+            del in_flight[lease_id]
+        if not in_flight:
+            del self._in_flight[user]
+        self._repeats.discard(repeats)
+        if repeats.by_lease:
+            ready = self.ready.setdefault(user, _Group())
+            ready.by_lease.update(repeats.by_lease)
+            ready.expiry_ms = min(ready.expiry_ms, repeats.expiry_ms)
+        if isinstance(outcome, Answer):
+            self._answer(user, leases, outcome)
+        else:
+            self._finish(chain.from_iterable(leases.values()), outcome)
+
+    def _answer(
+        self, user: User | None, leases: dict[int, list[_KeepAlive]], answer: Answer
+    ) -> None:
+        """Give each keepalive its lease's part of a renewal's result."""
+        result = answer.result
+        is_merged = isinstance(result, RenewalResult)
+        ttls_ms = (
+            result.ttls_ms if isinstance(result, RenewalResult) else [_ttl_ms(result)] * len(leases)
+        )
+        for (lease_id, keepalives), ttl_ms in zip(leases.items(), ttls_ms, strict=True):
+            singles = []
+            for each in keepalives:
+                if not isinstance(each, _Several):
+                    singles.append(each)
+                    continue
+                each.ttls_ms[lease_id] = ttl_ms
+                each.left -= 1
+                if answer.denial is not None and ttl_ms != SKIPPED:
+                    each.denial = answer.denial
+                if not each.left:
+                    self._finish((each,), each.answer(answer))
+            if not singles:
                 continue
-            result = LeaseResult(lease_id, ttl_ms, ttl_ms) if ttl_ms else lease_not_found(lease_id)
-            self._finish(
-                keepalives, Answer(result, outcome.revision, outcome.index, outcome.denial)
-            )
+            if not is_merged:
+                self._finish(singles, answer)
+            elif ttl_ms == SKIPPED:  # a command of its own is authorized, and audited, in full
+                self._renew_alone(user, lease_id, singles)
+            else:
+                own = result_for(lease_id, ttl_ms)
+                self._finish(singles, Answer(own, answer.revision, answer.index, answer.denial))
 
     def _renew_alone(self, user: User | None, lease_id: int, keepalives: list[_KeepAlive]) -> None:
         assert user is not None, "only a caller's rights make `apply` skip a lease"
         deadline = max([each.deadline for each in keepalives])
         self._send(As(user, LeaseKeepAlive(lease_id)), deadline, partial(self._finish, keepalives))
 
-    def _finish(self, keepalives: list[_KeepAlive], outcome: Answer | RequestFailure) -> None:
+    def _finish(self, keepalives: Iterable[_KeepAlive], outcome: Answer | RequestFailure) -> None:
         for keepalive in keepalives:
             self.deadlines.discard(keepalive)
             keepalive.finish(outcome)
+
+
+def _ttl_ms(result: Result) -> int:
+    """Return what a `RenewalResult` would say about a keepalive with this result."""
+    if isinstance(result, LeaseResult):
+        return result.ttl_ms
+    return 0 if isinstance(result, Refused) and result.reason is Reason.LEASE_NOT_FOUND else SKIPPED

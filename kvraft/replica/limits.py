@@ -88,6 +88,14 @@ class ReplicaLimits:
     """Maximum number of writes of etcd clients, and separately of their reads, that wait on a node
     for a leader or for room in the leader's queue. `queue_bytes` limits their total size.
     """
+    retry_burst_ms: int = 2_000
+    """Time for which a node queues up to `retry_requests` writes of etcd clients while the leader's
+    queue is full. After that time, `retry_overload_requests` is the limit.
+    """
+    retry_overload_requests: int = 1_024
+    """Maximum number of writes of etcd clients that wait on a node during a lasting overload.
+    Further writes fail at once with OVERLOAD.
+    """
     node_sessions: int = 16
     """Maximum number of sessions that a node holds for the writes of etcd clients. Each session
     allows `session_window` concurrent writes.

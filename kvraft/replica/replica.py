@@ -31,6 +31,7 @@ from kvraft.core.commands import (
     NameCluster,
     Outcome,
     Reason,
+    RenewLeases,
     Request,
     SetDefaults,
     Upgrade,
@@ -394,9 +395,9 @@ class Replica:
             return
         bare = command.command if command.__class__ is As else command
         # A keepalive for an unknown lease stays behind the command that may be creating the lease.
-        if bare.__class__ is LeaseKeepAlive and self.machine.has_lease(bare.lease_id):
-            user = command.caller if isinstance(command, As) else None
-            self._keepalives.add(user, bare.lease_id, deadline, done)
+        kind = bare.__class__
+        if kind is RenewLeases or (kind is LeaseKeepAlive and goes_first(bare, self.machine)):
+            self._keepalives.add(command, deadline, done)
             self._keepalives.flush(self.now())
         else:
             self._route(command, deadline, done)

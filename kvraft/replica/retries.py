@@ -16,6 +16,7 @@ from kvraft.core.commands import (
     Mutation,
     Outcome,
     Reason,
+    RenewLeases,
     Request,
     Resolve,
     SessionClose,
@@ -45,6 +46,15 @@ SESSION_CLOSE_S: Final = 0.5
 """Deadline for closing a session. A shutdown waits this long at most, and a session that stays
 open expires by itself.
 """
+LEAST_WINDOW, WINDOW_GROWTH = 64, 1 / 16
+"""While the leader is overloaded, a node keeps at least this many writes in flight, and each
+completed write raises the number by this much.
+"""
+_OVERLOADED: Final = RequestFailure(
+    Reason.OVERLOAD,
+    Outcome.NOT_APPLIED,
+    "the leader's queue has been full for a while, and too many writes are waiting on this node",
+)
 
 
 class Attempts(Submitter, Protocol):
@@ -84,6 +94,12 @@ class Retries:
         """The time from which `tick` must be called in each loop iteration."""
         self.revision = 0
         """The highest revision in a result so far. A follower can get a result before the entry."""
+        self.in_flight = 0
+        """The number of attempts of writes that have no outcome yet."""
+        self._window = inf
+        """The most attempts in flight for which the leader had room, while writes are waiting."""
+        self._overloaded_at = inf
+        """When the leader first rejected one of the waiting writes for lack of room."""
         self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
@@ -101,7 +117,10 @@ class Retries:
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                request.wait(None, first=False)
+                if self.is_overloaded():
+                    request.give_up(_OVERLOADED)
+                else:
+                    request.wait(None, first=False)
                 return request
         else:
             request = _Command(self, command, deadline, done)
@@ -111,6 +130,25 @@ class Retries:
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
+
+    def is_overloaded(self) -> bool:
+        """Return whether new writes are rejected, because they would only wait and time out."""
+        limits = self._limits
+        return (
+            len(self.writes.waiting) >= limits.retry_overload_requests
+            and (self.node.now() - self._overloaded_at) * 1000 >= limits.retry_burst_ms
+        )
+
+    def on_attempted(self, outcome: Answer | RequestFailure) -> None:
+        """Adapt the window to an attempt's outcome, because rejected attempts cost time too."""
+        self.in_flight -= 1
+        if not isinstance(outcome, RequestFailure):
+            self._window += WINDOW_GROWTH
+        elif outcome.reason is Reason.OVERLOAD:
+            self._window = max(self.in_flight, LEAST_WINDOW)
+            self._overloaded_at = min(self._overloaded_at, self.node.now())
+        elif outcome.reason is not Reason.DEADLINE:  # writes must outlast an election
+            self._window = self._overloaded_at = inf
 
     def is_temporary(self, failure: RequestFailure) -> bool:
         """Return whether a later attempt may succeed."""
@@ -134,9 +172,10 @@ class Retries:
 
     def tick(self, now: float) -> None:
         """Attempt the waiting requests, fail the overdue ones, and close idle sessions."""
-        if self.others.step(now) | self.writes.step(now):
+        if self.others.step(now) | self.writes.step(now, self._window - self.in_flight):
             self._wake()
         if not self.writes.waiting:
+            self._window = self._overloaded_at = inf
             idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
             for session_id in self.sessions.take_idle(now, idle_s):
                 self._close(session_id, now + SESSION_CLOSE_S)
@@ -253,7 +292,7 @@ class _Command:
         if isinstance(outcome, Answer):
             self._finish(outcome)
         else:
-            is_keepalive = isinstance(unwrapped(self._command), LeaseKeepAlive)
+            is_keepalive = isinstance(unwrapped(self._command), LeaseKeepAlive | RenewLeases)
             self._on_failure(outcome, may_repeat=is_keepalive)
 
     def _on_failure(self, failure: RequestFailure, *, may_repeat: bool) -> None:
@@ -307,6 +346,7 @@ class _Write(_Command):
                 write = Request(write, None, identity)
             command = As(command.caller, write, True) if isinstance(command, As) else write
         submit = node.follow_up if self.is_followed_up else node.submit
+        retries.in_flight += 1
         submit(command, self.deadline, self._on_outcome)
 
     def _wait_for_session(self) -> None:
@@ -318,6 +358,7 @@ class _Write(_Command):
         return self._retries.writes if self._identity is None else self._retries.others
 
     def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
+        self._retries.on_attempted(outcome)
         if isinstance(outcome, RequestFailure):
             if outcome.outcome is Outcome.NOT_APPLIED:
                 self._release()

@@ -77,14 +77,16 @@ class RetryQueue:
     def resume(self) -> None:
         self._resume_at = -inf
 
-    def step(self, now: float) -> bool:
-        """Fail overdue requests, and attempt one batch. Return whether another batch is ready."""
+    def step(self, now: float, most: float = inf) -> bool:
+        """Fail overdue requests, and attempt one batch of at most `most` requests. Return whether
+        another batch is ready.
+        """
         cause = self._cause
         for request in self._deadlines.take_due(now):
             self.remove(request)
             request.give_up(cause)
         count, size = self._limits.batch_commands, self._limits.batch_bytes
-        while self.waiting and now >= self._resume_at:
+        while self.waiting and now >= self._resume_at and most > 0:
             if count <= 0 or size <= 0:
                 return True
             request = next(iter(self.waiting))
@@ -93,6 +95,7 @@ class RetryQueue:
             if request.deadline <= now:
                 request.give_up(cause)
             else:
+                most -= 1
                 request.attempt()
         return False
 

@@ -126,6 +126,16 @@ class ServiceLimits:
     """Number of calls that a node reserves for connections with few open calls, so that a few
     stalled clients cannot use up the limit on calls. grpcio's server has no such reserve.
     """
+    input_wait_ms: int = 300
+    """A write is late if it has waited this long in a node's input, behind more than `input_writes`
+    writes, and about as many are still waiting. grpcio's server does not measure this wait.
+    """
+    input_writes: int = 1_024
+    """Number of writes that may wait in a node's input for any length of time."""
+    input_burst_ms: int = 2_000
+    """Once late writes have arrived for this long, further late writes fail with OVERLOAD. Before
+    that, a late write fails only if it has waited for half of its timeout.
+    """
     buffer_bytes: int = 256 << 20
     """Memory budget for unfinished requests and unread responses, across all connections. Above the
     budget, a node ends the calls that have stalled longest. A node that knows its memory limit uses
@@ -167,6 +177,10 @@ class ServiceLimits:
         """Return the size limit of an etcd response, which leaves room for other responses."""
         return min(self.etcd_response_bytes, self.buffer_bytes // 2)
 
+    def read_ahead_bytes(self) -> int:
+        """Return how much input all connections together read ahead, to measure its wait."""
+        return min(self.buffer_bytes // READ_AHEAD_SHARE, READ_AHEAD_MOST_BYTES)
+
     def all_calls(self) -> int:
         """Return the limit on all open gRPC calls, including those without a request yet."""
         return self.calls + self.all_streams()
@@ -188,6 +202,8 @@ BUFFER_SHARE = 16
 """The budget for buffered requests and responses is 1/16 of the memory limit."""
 BUFFER_LEAST_BYTES = 16 << 20
 """Lower bound for that budget, so that several messages of the maximum size fit."""
+READ_AHEAD_SHARE, READ_AHEAD_MOST_BYTES = 8, 32 << 20
+"""Input that is read ahead may take 1/8 of that budget in addition to it, up to this size."""
 RESPONSE_MOST_BYTES = 1 << 30
 """Upper bound for an etcd response, which leaves a margin below protobuf's limit of 2 GiB."""
 STREAM_SHARE, STREAM_BYTES = 8, 10 << 10

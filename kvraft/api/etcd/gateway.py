@@ -99,6 +99,9 @@ class EtcdGateway(Gateway):
 
         return handle
 
+    def rejects_writes(self) -> bool:
+        return self._retries.is_overloaded()
+
     def stop(self, reason: CallError) -> None:
         """Fail the calls that still wait for a leader, because the node is about to exit."""
         self._retries.stop(RequestFailure(reason.reason, reason.outcome, reason.fact))

@@ -17,11 +17,12 @@ from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
 from kvraft.api.etcd.results import R, result_of
-from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.calls import Calls, OpenStreams, Send, sending_all
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
+from kvraft.api.execution.keepalives import KeepAliveMessages, KeepAliveStream
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.api.native.leases import KeepAliveStream, is_gone
-from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
+from kvraft.api.native.leases import is_gone
+from kvraft.core.commands import LeaseRevoke, Outcome, Reason
 from kvraft.core.etcd_commands import EtcdLeaseGrant
 from kvraft.core.leases import lease_not_found
 from kvraft.core.limits import ETCD_TTL_MAX_MS
@@ -61,24 +62,6 @@ class LeaseService:
         if request.ID <= 0:
             raise refused_error(lease_not_found(request.ID))
         return CommandCall(LeaseRevoke(request.ID), self._write_revoke)
-
-    def keep_alive(
-        self, request: lease_pb2.LeaseKeepAliveRequest
-    ) -> CommandCall[lease_pb2.LeaseKeepAliveResponse]:
-        """Renew a lease. If the lease does not exist, the response has the TTL 0."""
-        lease_id = request.ID
-
-        def write(
-            response: lease_pb2.LeaseKeepAliveResponse, answer: Answer | RequestFailure
-        ) -> None:
-            response.ID = lease_id
-            if isinstance(answer, Answer) and (lease_id <= 0 or is_gone(answer.result)):
-                self._headers.fill(response.header, answer.revision)
-            else:
-                lease = self._result_of(response.header, answer, LeaseResult)
-                response.TTL = _seconds(lease.ttl_ms)
-
-        return CommandCall(LeaseKeepAlive(lease_id), write)
 
     def time_to_live(
         self, request: lease_pb2.LeaseTimeToLiveRequest
@@ -147,6 +130,19 @@ class LeaseService:
         lease = self._result_of(response.header, answer, LeaseResult)
         response.ID, response.TTL = lease.lease_id, _seconds(lease.ttl_ms)
 
+    def _write_keepalive(
+        self,
+        lease_id: int,
+        response: lease_pb2.LeaseKeepAliveResponse,
+        answer: Answer | RequestFailure,
+    ) -> None:
+        """Report a renewal. If the lease does not exist, the response has the TTL 0."""
+        response.ID = lease_id
+        if isinstance(answer, Answer) and (lease_id <= 0 or is_gone(answer.result)):
+            self._headers.fill(response.header, answer.revision)
+        else:
+            response.TTL = _seconds(self._result_of(response.header, answer, LeaseResult).ttl_ms)
+
     def _write_revoke(
         self, response: lease_pb2.LeaseRevokeResponse, answer: Answer | RequestFailure
     ) -> None:
@@ -167,8 +163,8 @@ class LeaseService:
         send: Send[Any],
     ) -> None:
         """Answer keepalives in order, until the client closes the stream or a keepalive fails."""
-        response_type = lease_pb2.LeaseKeepAliveResponse
-        stream = KeepAliveStream(self._calls, self.keep_alive, response_type, context, send)
+        messages = KeepAliveMessages("ID", lease_pb2.LeaseKeepAliveResponse, self._write_keepalive)
+        stream = KeepAliveStream(self._calls, messages, context, sending_all(requests, send))
         await self.streams.run(stream, requests)
 
 

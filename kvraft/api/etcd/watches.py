@@ -17,7 +17,7 @@ from kvraft.api.etcd.errors import NO_USER_NAME, translate
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_message
-from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.calls import Calls, OpenStreams, Send, arrived
 from kvraft.core.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
 from kvraft.replica.watches import Change, EventsDroppedError, Message, Watcher
@@ -25,8 +25,8 @@ from kvraft.scheduler import Priority
 
 NO_WATCH: Final = -1
 """The watch ID of a refusal, and of a progress report for all watches of a stream."""
-QUEUED_REQUESTS: Final = 16
-"""A stream stops reading requests while this many are waiting to be handled."""
+REQUESTS_AT_ONCE: Final = 16
+"""A stream handles this many further requests that have arrived before it sends events again."""
 EVENTS_PER_STEP: Final = 100
 """Number of events that a stream encodes before it asks the scheduler for more time (0.3 ms)."""
 COMPACTED_IDS: Final = 64
@@ -50,9 +50,10 @@ class _Watch(NamedTuple):
 class WatchStream:
     """Serves the watches of one stream.
 
-    One task handles the requests and sends all responses. The fragments of a revision are therefore
-    consecutive, and no watch is created or cancelled during a progress report. While the client is
-    not reading, events stay in the hub's shared buffers or in the store's history.
+    One task waits for requests and another for events, and only the holder of a lock does any work.
+    The fragments of a revision are therefore consecutive, and no watch is created or cancelled
+    during a progress report. While the client is not reading, events stay in the hub's shared
+    buffers or in the store's history.
     """
 
     def __init__(self, service: "WatchService", context: RequestContext, send: Send[bytes]) -> None:
@@ -65,8 +66,7 @@ class WatchStream:
         self._compacted: deque[int] = deque(maxlen=COMPACTED_IDS)
         self._ready: dict[int, None] = {}
         """IDs of the watches that may have a message to send."""
-        self._requests: asyncio.Queue[Callable[[], Awaitable[None]]]
-        self._requests = asyncio.Queue(QUEUED_REQUESTS)
+        self._lock = asyncio.Lock()
         self._owes_progress = False
         self._failure: Exception | None = None
         self._work = asyncio.Event()
@@ -79,21 +79,15 @@ class WatchStream:
         reader = self._calls.spawn(partial(self._read, requests))
         try:
             while self._failure is None:
-                self._work.clear()
-                for _ in range(self._requests.qsize()):
-                    await self._requests.get_nowait()()
-                ready, self._ready = self._ready, {}
-                for watch_id in ready:
-                    await self._serve(watch_id)
-                    await self._scheduler.pause()
-                if self._owes_progress:
-                    await self._report_progress()
                 if not self._ready:
                     await self._work.wait()
+                self._work.clear()
+                if self._failure is None:
+                    async with self._lock:
+                        await self._serve_ready()
             raise self._failure
         finally:
             reader.cancel()
-            self._requests = asyncio.Queue()  # the queued requests refer to this stream
             while self._watches:
                 self._watches.popitem()[1].watcher.close_soon()
 
@@ -107,17 +101,21 @@ class WatchStream:
     async def _read(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
         try:
             async for request in requests:
-                handle = self._handler_of(request)
+                handlers = [self._handler_of(request)]
                 del request  # a waiting stream must not keep a large message
-                if handle is not None:
-                    await self._requests.put(handle)
+                async with self._lock:
+                    handlers += map(self._handler_of, arrived(requests, REQUESTS_AT_ONCE))
+                    while handlers:
+                        await handlers.pop(0)()
+                    await self._serve_ready()  # this saves waking the other task
+                if self._ready:
                     self._work.set()
         except Exception as error:  # noqa: BLE001 - `run` raises it
             self.stop(error)
 
-    def _handler_of(self, request: watch_pb2.WatchRequest) -> Callable[[], Awaitable[None]] | None:
+    def _handler_of(self, request: watch_pb2.WatchRequest) -> Callable[[], Awaitable[None]]:
         if isinstance(request, Unreadable):
-            raise request.error()
+            return partial(_fail, request.error)
         match request.WhichOneof("request_union"):
             case "create_request":
                 creation = creation_of(
@@ -132,7 +130,7 @@ class WatchStream:
                 return partial(self._cancel, request.cancel_request.watch_id)
             case "progress_request":
                 return self._request_progress
-        return None  # like etcd, ignore a request of an unknown kind
+        return _ignore  # like etcd, ignore a request of an unknown kind
 
     async def _create(self, creation: Creation) -> None:
         if creation.watch_id and creation.watch_id in self._watches:
@@ -227,6 +225,15 @@ class WatchStream:
         self._ready[watch_id] = None
         self._work.set()
 
+    async def _serve_ready(self) -> None:
+        """Send the next message of each watch that may have one, and any progress report."""
+        ready, self._ready = self._ready, {}
+        for watch_id in ready:
+            await self._serve(watch_id)
+            await self._scheduler.pause()
+        if self._owes_progress:
+            await self._report_progress()
+
     async def _serve(self, watch_id: int) -> None:
         """Send a watch's next message, if it has one."""
         if (watch := self._watches.get(watch_id)) is None:
@@ -234,7 +241,7 @@ class WatchStream:
         watcher, _, least_progress = watch
         was_behind = watcher.is_behind
         message = await next_message(watcher, self._scheduler)
-        if message is not None or watcher.is_behind:
+        if watcher.is_behind or (message is not None and not watcher.wait_if_idle()):
             self._ready[watch_id] = None
         if message is None:
             if watcher.ended is not None:
@@ -346,6 +353,14 @@ class WatchStream:
         response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
         self._headers.fill(response.header, revision)
         await self._unanswered.send(response.SerializeToString() + events, lambda: self._held_bytes)
+
+
+async def _fail(error: Callable[[], CallError]) -> None:
+    raise error()
+
+
+async def _ignore() -> None:
+    pass
 
 
 def _cancel_reason(error: CallError) -> str:

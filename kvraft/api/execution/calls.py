@@ -1,7 +1,7 @@
 """Code shared by all request handlers: running calls in a task, and closing streams."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import closing, suppress
 from typing import Any, Protocol, TypeVar
 
@@ -26,6 +26,35 @@ R = TypeVar("R", bound=Result)
 T = TypeVar("T")
 Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
+
+
+class Bursts:
+    """A frontend's iterator of requests that can also pass many small messages at once."""
+
+    __slots__ = ()
+
+    def take_arrived(self, most: int) -> list[Any]:
+        """Return up to `most` of the requests that the iterator would yield without waiting."""
+        raise NotImplementedError
+
+    async def send_all(self, responses: Iterable[Any]) -> None:
+        """Send small responses. Each one is encoded before the next one is taken."""
+        raise NotImplementedError
+
+
+def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
+    """Take up to `most` further requests that have arrived, if the frontend can tell."""
+    return requests.take_arrived(most) if isinstance(requests, Bursts) else []
+
+
+def sending_all(requests: AsyncIterator[Any], send: Send[T]) -> Send[Iterable[T]]:
+    """Return a function that sends several small responses, at once if the frontend can."""
+
+    async def send_each(responses: Iterable[T]) -> None:
+        for response in responses:
+            await send(response)
+
+    return requests.send_all if isinstance(requests, Bursts) else send_each
 
 
 async def granted(start: Callable[[Callable[[T | RequestFailure], None]], object]) -> T:

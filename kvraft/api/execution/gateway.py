@@ -27,7 +27,7 @@ from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason,
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.state import EMPTY_REVISION
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.versions import LIFE_CYCLES_SINCE, MANY_LEASES_SINCE
 from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Requirement
 from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
@@ -284,6 +284,11 @@ class Gateway:
         trimmed = machine.compacted_revision
         return max(machine.etcd_floor, trimmed + 1 if trimmed > EMPTY_REVISION else EMPTY_REVISION)
 
+    @property
+    def merges_keepalives(self) -> bool:
+        """Whether the cluster's version has `RenewLeases`."""
+        return self._node.machine.version >= MANY_LEASES_SINCE
+
     def since_applied_ms(self) -> int:
         """Return the time since the last applied entry, by which the state's cluster time lags."""
         return int((self.now() - self._node.applied_at) * 1000)
@@ -301,6 +306,10 @@ class Gateway:
     def overload(self) -> RequestFailure | None:
         """The error with which an overloaded node rejects new commands; None if not overloaded."""
         return self._node.overloaded
+
+    def rejects_writes(self) -> bool:
+        """Return whether this API's next write is certain to fail with OVERLOAD."""
+        return False
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
         node = self._node

@@ -93,6 +93,12 @@ class MethodSpec:
     """
     is_polled: bool = False
     """Whether the console polls the method, and so omits it from its graph of requests."""
+    is_shed: bool = False
+    """Whether an overloaded node rejects a call without decoding it. A method that releases a lock
+    or a lease is never shed.
+    """
+    renews: bool = False
+    """Whether the requests are keepalives. They are cheap, and other input must not delay them."""
     takes_fences: bool = False
     """Whether the method checks fencing tokens in the metadata. Other methods reject them."""
     metadata_keys: tuple[str, ...] = ()

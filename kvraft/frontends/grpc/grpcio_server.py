@@ -153,7 +153,7 @@ def _handler_of(services: Services, method: Method, *, has_certificates: bool) -
     async def answer(
         request: Any, context: RequestContext, rpc: grpc.aio.ServicerContext[Any, Any]
     ) -> Any:
-        origin = Origin(context.caller)
+        origin = Origin(context.caller, is_urgent=method.renews)
         if not method.streams_responses:
             response = await pace(method.handler(request, context), origin)
             if isinstance(response, EncodedResponse) and response.size >= LARGE_BYTES:

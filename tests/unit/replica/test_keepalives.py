@@ -116,6 +116,23 @@ def test_repeats_of_a_renewal_in_flight_share_one_later_renewal(follower):
     assert [each.index for (each,) in repeats] == [10] * 10
 
 
+def test_a_command_for_several_leases_waits_for_the_next_renewal_of_each(follower):
+    with_leases(follower, 3)
+    keep(follower, 2)
+    outcomes = follower.submit(RenewLeases((3, 2, 1)))
+    follower.tick(GATHER_S)
+    earlier, others = forwarded(follower)
+    assert others.command == RenewLeases((3, 1))
+    for request, result in ((earlier, renewed(2)), (others, RenewalResult((0, TTL_MS)))):
+        reply = ForwardReply(request.request_id, Answer(result, 1, 9))
+        follower.replica.on_peer_message("n2", encode(reply))
+    follower.tick(GATHER_S)
+    assert outcomes == [], "the renewal in flight began before the command arrived"
+    reply = ForwardReply(forwarded(follower)[2].request_id, Answer(renewed(2), 1, 10))
+    follower.replica.on_peer_message("n2", encode(reply))
+    assert outcomes == [Answer(RenewalResult((0, TTL_MS, TTL_MS)), 1, 10)]
+
+
 def test_a_command_has_a_bounded_number_of_leases(follower):
     with_leases(follower, RENEWED_LEASES + 3)
     keep(follower, *range(1, RENEWED_LEASES + 4))

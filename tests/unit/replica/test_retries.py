@@ -382,3 +382,50 @@ def test_a_node_is_leaderless_only_after_more_than_an_ordinary_failover(warm):
     assert warm.replica.is_leaderless()
     elect(warm)
     assert not warm.replica.is_leaderless()
+
+
+# -- Overload
+
+FULL = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "the write queue is too long")
+
+
+@pytest.fixture
+def overloaded(warm_follower):
+    """A follower with 100 writes in the leader's queue, and 1,100 that the leader has rejected."""
+    follower, _ = warm_follower
+    follower.replica.retries.sessions._current.window = 10_000
+    outcomes = [start(follower, PUT) for _ in range(1_199)]
+    requests = [forwarded(follower) for _ in range(1_200)]
+    for request in requests[100:]:
+        reply(follower, request, FULL)
+    return follower, requests[:100], outcomes
+
+
+def test_rejected_writes_are_sent_again_only_as_fast_as_others_complete(overloaded):
+    follower, accepted, _ = overloaded
+    follower.tick(0.2)
+    assert follower.consensus.sent == []
+    for request in accepted[:32]:
+        reply(follower, request, UpdateResult(None, None))
+    follower.tick(0.02)
+    assert len(follower.consensus.sent) == 34
+
+
+def test_a_lasting_overload_rejects_new_writes_at_once_but_keeps_the_waiting_ones(overloaded):
+    follower, accepted, outcomes = overloaded
+    follower.tick(1.9)
+    assert start(follower, PUT) == []
+    follower.tick(0.2)
+    assert failure(start(follower, PUT)) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
+    assert not any(outcomes)
+    for request in accepted:
+        reply(follower, request, UpdateResult(None, None))
+    follower.tick(0.02)
+    assert start(follower, PUT) == []
+
+
+def test_an_election_ends_an_overload(overloaded):
+    follower, _, _ = overloaded
+    follower.tick(2.1)
+    follower.replica.on_peer_lost("n2")
+    assert start(follower, PUT) == []

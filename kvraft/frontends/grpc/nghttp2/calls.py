@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 
 from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode
+from kvraft.api.execution.calls import Bursts
 from kvraft.api.execution.long_responses import EncodedResponse
 from kvraft.api.execution.methods import Method
 from kvraft.api.execution.strangers import Reservation
@@ -19,6 +20,7 @@ from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
+from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Shedder
 from kvraft.frontends.grpc.nghttp2.starter import Starter
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Rules, Stream
 from kvraft.frontends.grpc.standard import all_methods
@@ -46,6 +48,8 @@ MESSAGE_OVERHEAD_BYTES: Final = 64
 """Memory that a queued message needs in addition to its content."""
 MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
 """Estimate of the time that a task needs for a message, so that input cannot outrun the tasks."""
+KEEPALIVE_S, KEEPALIVE_BYTES = 5e-6, 16
+"""The estimate for a keepalive of up to this size that joins a burst."""
 ETCD_EXPIRED: Final = Status(StatusCode.UNAVAILABLE, "etcdserver: request timed out")
 """etcd's Go client sends a write again after DEADLINE_EXCEEDED or CANCELLED, unless its own timer
 has already fired. Calls of the etcd API therefore never end with these codes, or a CANCEL reset.
@@ -69,6 +73,10 @@ class Client:
     """The metadata of a recent call that was not a stranger's. Equal calls are not judged again."""
     may_pause: bool = False
     """Whether the client has used etcd's API or HTTP, whose servers tolerate long pauses."""
+    writes: bool = False
+    """Whether the client has called a method that is shed under overload."""
+    renews: bool = False
+    """Whether the client has sent keepalives in bursts."""
 
     def credential(self, metadata: Metadata) -> Credential:
         tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)
@@ -82,6 +90,7 @@ class Router:
         self.services, self.scheduler = services, services.gateway.scheduler
         self.loop = asyncio.get_running_loop()
         self.starter, self._strangers = Starter(self.scheduler), services.strangers
+        self.shedder = Shedder(services, self.loop.time)
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
         """Number of admitted streams on all connections. The connections keep the count."""
@@ -114,13 +123,13 @@ class Router:
         streams = max(self.open_streams - self._strangers.calls.used, 0)
         return {"grpc_calls": (streams, self._unreserved_streams)}
 
-    def route(
+    def route(  # noqa: C901 - the hot path, where a further call would cost time
         self,
         stream: Stream,
         headers: Headers,
         fields: dict[bytes, bytes],
         caller: Client,
-        received_at: float,
+        arrival: Arrival,
     ) -> None:
         """Give a new gRPC stream its call, or end the stream with an error."""
         if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
@@ -128,7 +137,7 @@ class Router:
         if (timeout := fields.get(b"grpc-timeout")) is not None:
             digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
             if unit and digits.isdigit() and len(digits) <= 18:
-                stream.deadline = received_at + int(digits) * unit
+                stream.deadline = arrival[0] + int(digits) * unit
         method = self._methods.get(fields.get(b":path", b""))
         if (is_full := self._is_full()) or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
@@ -139,12 +148,23 @@ class Router:
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
             self._judge(stream, caller)
+        if method.is_shed and self._sheds(stream, method, caller, arrival):
+            return
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
             return
         stream.call = call = _TaskCall(self, stream, method, caller)
         if method.streams_requests:
             call.start(call)
+
+    def _sheds(self, stream: Stream, method: Method, caller: Client, arrival: Arrival) -> bool:
+        """Reject a new write if the node is overloaded, and return whether it was rejected."""
+        assert method.data is not None, "only single writes are shed"
+        caller.writes = True
+        is_late = self.shedder.is_late(arrival, stream.deadline)
+        if is_shed := is_late or method.data.gateway.rejects_writes():
+            self.shedder.reject(stream, method)
+        return is_shed
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Count a stream that is not gRPC as a user's or a stranger's, or end it."""
@@ -307,7 +327,7 @@ class _DataCall(_Call):
             self._call.close()
 
 
-class _TaskCall(_Call):
+class _TaskCall(_Call, Bursts):
     """Any other call. For a stream of requests, this object is the handler's iterator."""
 
     _task: asyncio.Task[None] | None = None
@@ -332,7 +352,12 @@ class _TaskCall(_Call):
     def on_message(self, data: bytes) -> None:
         if (starter := self._router.starter).waiting:
             starter.start()  # the message may release the lock of an earlier write
-        self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
+        if self._method.renews and self._arrival is None and len(data) <= KEEPALIVE_BYTES:
+            self._caller.renews = True
+            self._router.shedder.keepalives += 1
+            self._router.scheduler.reserve(KEEPALIVE_S)
+        else:
+            self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
         if self._method.streams_requests:
             self._has_request = True
             self._stream.retain(len(data) + MESSAGE_OVERHEAD_BYTES)
@@ -366,6 +391,8 @@ class _TaskCall(_Call):
     async def _run(self, request: Any) -> None:
         method, stream = self._method, self._stream
         pace, origin = self._router.scheduler.pace, stream.origin(self._caller.address)
+        if method.renews:
+            origin = origin._replace(is_urgent=True)
         try:
             context = self._context()
             stream.credential = context.credential
@@ -388,9 +415,16 @@ class _TaskCall(_Call):
             stream.end()
 
     async def _send(self, response: Any) -> None:
+        self._stream.write(self._method.encode(response))
+        await self._drain()
+
+    async def send_all(self, responses: Iterable[Any]) -> None:
+        self._stream.write_small(list(map(self._method.encode, responses)))
+        await self._drain()
+
+    async def _drain(self) -> None:
         scheduler = self._router.scheduler
         previous, self._sent_in = self._sent_in, scheduler.slice_start
-        self._stream.write(self._method.encode(response))
         await self._stream.drain(is_in_burst=previous == self._sent_in)
         if self._stream.has_ended or scheduler.should_yield():
             await scheduler.turn()  # also delivers the cancellation of an ended call
@@ -403,6 +437,19 @@ class _TaskCall(_Call):
 
     def __aiter__(self) -> Self:
         return self
+
+    def take_arrived(self, most: int) -> list[Any]:
+        requests, size = self._requests, 0
+        taken: list[bytes] = []
+        while requests and len(taken) < most and size < SMALL_REQUEST_BYTES:
+            if (data := requests[0]) is None:
+                break
+            requests.popleft()
+            taken.append(data)
+            size += len(data)
+        if taken:
+            self._stream.retain(-size - MESSAGE_OVERHEAD_BYTES * len(taken))
+        return list(map(self._method.decode, taken))
 
     async def __anext__(self) -> Any:
         requests = self._requests

@@ -10,6 +10,7 @@ from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
+from kvraft.frontends.grpc.nghttp2.shedding import Arrival
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
@@ -23,6 +24,8 @@ and the memory into which compressed headers can expand.
 """
 OVER_SHARE_SLICE_BYTES: Final = 512
 """The size of a slice for one of many strangers at an address, whose share of time is small."""
+BACKLOG_PARTS: Final = 1_024
+"""A connection stops reading ahead when the input of this many reads is waiting."""
 UNREAD_REPLY_BYTES: Final = 1 << 20
 """The node postpones the reads of a connection while this many bytes of responses are unsent.
 Large responses are counted separately, and postpone only each other.
@@ -33,7 +36,7 @@ the reply is delayed until the next response, which saves a write and a read per
 """
 FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
-connections, the messages of one event loop iteration share a write.
+connections, and on a busy node, the messages of one event loop iteration share a write.
 """
 FAIR_SHARE_STREAMS: Final = 8
 """A connection with up to this many streams may use the calls that the node keeps in reserve, and
@@ -68,6 +71,7 @@ class Connection(asyncio.BufferedProtocol):
     # CPython does not optimize method calls on objects with more than 30 attributes in a dict.
     __slots__ = (
         "__weakref__",
+        "_arrival",
         "_backlog",
         "_blocked",
         "_buffer",
@@ -78,6 +82,7 @@ class Connection(asyncio.BufferedProtocol):
         "_half_open",
         "_heard_at",
         "_http",
+        "_is_at_eof",
         "_is_charged",
         "_is_closed",
         "_is_established",
@@ -86,6 +91,7 @@ class Connection(asyncio.BufferedProtocol):
         "_is_leaving",
         "_is_lingering",
         "_is_refusing",
+        "_is_turn_due",
         "_last_stream_id",
         "_limits",
         "_log",
@@ -98,6 +104,7 @@ class Connection(asyncio.BufferedProtocol):
         "_refused",
         "_router",
         "_scheduler",
+        "_shedder",
         "_streams",
         "_timers",
         "_traffic",
@@ -137,8 +144,12 @@ class Connection(asyncio.BufferedProtocol):
         """The streams that the node has ended while the client may still be sending."""
         self._refused: set[Stream] = set()
         """The streams that must not count as open, because they would fill the node's reserve."""
-        self._backlog = b""
-        """Input that waits for its turn. Reading is paused meanwhile."""
+        self._shedder = self._router.shedder
+        self._backlog: list[tuple[bytes, Arrival]] = []
+        """Input that waits for its turn, in the parts in which it was read."""
+        self._is_turn_due = self._is_at_eof = False
+        self._arrival: Arrival = (0.0, 0)
+        """The arrival of the input that is being parsed."""
         self._traffic = 0
         """Bytes received and sent since the client's last ping."""
         self._connected_at = self._heard_at = self._loop.time()
@@ -171,26 +182,34 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint
-        is_limited = self._is_full or self._caller.reservation.is_stranger
-        if is_limited or not self._scheduler.has_time():
-            return self._buffer[:SLICE_BYTES]
-        return self._buffer
+        if self._backlog:
+            is_limited = not self._reads_ahead()
+        else:
+            is_limited = self._is_full or self._caller.reservation.is_stranger
+            is_limited = is_limited or not self._scheduler.has_time()
+        return self._buffer[:SLICE_BYTES] if is_limited else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._heard_at, self._pinged_at = self._loop.time(), None
+        arrival = (self._heard_at, self._shedder.writes)
         start, reservation, scheduler = 0, self._caller.reservation, self._scheduler
         while start < nbytes and not self._is_closed:
             is_over_share = reservation.is_stranger and reservation.is_over_share()
             if self._backlog or is_over_share or not scheduler.has_time():
-                self._postpone(self._buffer[start:nbytes])
+                self._postpone(self._buffer[start:nbytes], arrival)
                 return
             data = self._buffer[start : min(start + SLICE_BYTES, nbytes)]
-            scheduler.run(Priority.LIGHT, self._parse, data)
+            scheduler.run(Priority.LIGHT, self._parse, data, arrival)
             start += SLICE_BYTES
         if self._is_full and not self._is_closed:
             # Input causes output, so stop reading. Reading this much has kept pings and
             # cancellations flowing during a long download.
             self._transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Keep the transport open until the waiting input has been parsed."""
+        self._is_at_eof = True
+        return bool(self._backlog)
 
     def pause_writing(self) -> None:
         self._is_full = True
@@ -206,38 +225,81 @@ class Connection(asyncio.BufferedProtocol):
 
     # -- Input
 
-    def _postpone(self, data: memoryview) -> None:
-        """Queue input, and pause reading: the priority is chosen from the size of this input."""
-        if not self._backlog:
-            self._transport.pause_reading()
+    def _postpone(self, data: memoryview, arrival: Arrival) -> None:
+        """Queue input. Its priority is chosen from the size of the first part."""
+        if not self._is_turn_due:
             self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
-        self._backlog += data
+        self._backlog.append((bytes(data), arrival))
+        self._shedder.on_queued(self, len(data))
+        if self._caller.renews:
+            self._shedder.expedite(self)
+        if not self._reads_ahead():
+            self._transport.pause_reading()
+
+    def _reads_ahead(self) -> bool:
+        """Return whether to read behind a backlog, so that the wait of writes can be measured."""
+        has_room = self._shedder.has_room and len(self._backlog) < BACKLOG_PARTS
+        return self._caller.writes and has_room and self._is_reading_user()
+
+    def _is_reading_user(self) -> bool:
+        """Return whether the client is a user that reads its responses."""
+        return not (self._is_full or self._caller.reservation.is_stranger)
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
         if self._caller.reservation.is_over_share():
             priority = Priority.STRANGER
         else:
             priority = Priority.HEAVY if is_heavy or self.is_heavy() else Priority.LIGHT
-        self._scheduler.soon(priority, self._read_backlog)
+        self._is_turn_due = True
+        step = self._read_light_backlog if priority is Priority.LIGHT else self._read_backlog
+        self._scheduler.soon(priority, step)
+
+    def _read_light_backlog(self) -> None:
+        """Parse input unless it has grown, which would let a flood delay the light clients."""
+        if sum([len(data) for data, _ in self._backlog]) < SLICE_BYTES:
+            self._read_backlog()
+        else:
+            self._wait_for_turn(is_heavy=True)
 
     def _read_backlog(self) -> None:
+        self._is_turn_due = False
         while self._backlog:
-            size = (
-                OVER_SHARE_SLICE_BYTES if self._caller.reservation.is_over_share() else SLICE_BYTES
-            )
-            data, self._backlog = self._backlog[:size], self._backlog[size:]
-            self._parse(data)
+            is_over_share = self._caller.reservation.is_over_share()
+            self._parse_backlog(OVER_SHARE_SLICE_BYTES if is_over_share else SLICE_BYTES)
             if self._backlog and self._scheduler.should_yield():
                 self._wait_for_turn(is_heavy=True)
                 return
-        if not (self._is_full or self._transport.is_closing()):
+
+    def parse_arrived_before(self, time: float) -> bool:
+        if not (self._backlog and self._is_reading_user()):
+            return False
+        _, (arrived_at, _) = self._backlog[0]
+        if arrived_at < time:
+            self._parse_backlog(SLICE_BYTES)
+        return arrived_at < time
+
+    def _parse_backlog(self, size: int) -> None:
+        """Parse the first part of the backlog, or its first `size` bytes."""
+        data, arrival = self._backlog.pop(0)
+        if len(data) > size:
+            self._backlog.insert(0, (data[size:], arrival))
+        shedder, writes = self._shedder, self._shedder.writes
+        self._parse(data[:size], arrival)
+        shedder.on_parsed(self, min(len(data), size), shedder.writes - writes)
+        may_read = self._reads_ahead() if self._backlog else not self._is_full
+        if self._transport.is_closing():
+            return
+        if self._is_at_eof and not self._backlog:
+            self._after(ROUND_TRIP_S, self._transport.close)
+        elif may_read and not self._is_at_eof:
             self._transport.resume_reading()
 
-    def _parse(self, data: bytes | memoryview) -> None:
+    def _parse(self, data: bytes | memoryview, arrival: Arrival) -> None:
         self._traffic += len(data)
+        self._arrival = arrival
         self.engine.receive(data, self)
         if self._refused:
-            self._send()
+            self.send()
         is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
         if not is_quiet and not self._is_flush_due and self.engine.has_output():
             self.flush_soon()
@@ -250,13 +312,14 @@ class Connection(asyncio.BufferedProtocol):
         kind = Stream if is_call or self._http is None else HttpStream
         self._streams[stream_id] = stream = kind(self, stream_id)
         self._last_stream_id = stream_id
+        self._shedder.requests += 1
         if len(self._streams) > FAIR_SHARE_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
             return
         self._router.open_streams += 1
         if is_call:
-            self._router.route(stream, headers, fields, self._caller, self._heard_at)
+            self._router.route(stream, headers, fields, self._caller, self._arrival)
         elif self._http is None:
             stream.end(NOT_GRPC)
         else:
@@ -351,8 +414,9 @@ class Connection(asyncio.BufferedProtocol):
             self._flusher.flush_soon(self, is_heavy=self.is_heavy())
 
     def send_promptly(self) -> None:
-        if len(self._streams) <= FEW_STREAMS and not self._is_flush_due:
-            self._send()
+        is_alone = len(self._streams) <= FEW_STREAMS and not self._is_flush_due
+        if is_alone and self._scheduler.has_time():
+            self.send()
         else:
             self.flush_soon()
 
@@ -388,9 +452,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def flush(self) -> None:
         self._is_flush_due = False
-        self._send()
+        self.send()
 
-    def _send(self) -> None:
+    def send(self) -> None:
         engine = self.engine
         if self._is_closed:
             return
@@ -561,7 +625,7 @@ class Connection(asyncio.BufferedProtocol):
         elif not self._is_leaving:
             self._is_leaving = True
             self.engine.announce_shutdown()
-            self._send()  # otherwise the ping would overtake the announcement
+            self.send()  # otherwise the ping would overtake the announcement
             self.engine.ping(_LEAVING)
             self.flush_soon()
             self._after(ROUND_TRIP_S, self._refuse_new_streams)
@@ -581,7 +645,7 @@ class Connection(asyncio.BufferedProtocol):
     def close(self) -> None:
         """Close the connection now, after telling the client which calls were never started."""
         self._refuse_new_streams()
-        self._send()
+        self.send()
         self.abort()
 
     def _close_when_received(self) -> None:
@@ -608,7 +672,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def _end(self) -> None:
         if not self._is_closed:
-            self._is_closed, self._backlog = True, b""
+            self._is_closed = True
+            self._shedder.on_closed(self)
+            self._backlog.clear()
             self.engine.close()
             for stream in tuple(self._blocked):
                 self.on_stream_closed(stream.id)

@@ -251,6 +251,12 @@ class Stream:
         """Queue a message. `end` or `drain` must follow."""
         self._write(len(message), message, ())
 
+    def write_small(self, messages: Sequence[bytes]) -> None:
+        """Like `write`, for one or more messages that are far below the size limit."""
+        first, *others = messages
+        framed = b"".join([_PREFIX.pack(0, len(each)) + each for each in others])
+        self._write(len(first), first, (framed,) if framed else ())
+
     def _write(self, size: int, first: bytes, rest: Sequence[bytes]) -> None:
         link = self._link
         if size > self.rules.sizes.send_bytes:

@@ -161,7 +161,7 @@ async def test_a_call_that_a_goaway_frame_reports_as_unprocessed_is_not_applied(
         client.answers_pings = False
         connection.leave()
         late = h2.call(3, "KVService/Put", kv_pb2.PutRequest(key=b"k"))
-        connection._parse(h2.frame(h2.PING, h2.ACK, 0, b"shutdown"))
-        connection._parse(late)
+        connection._parse(h2.frame(h2.PING, h2.ACK, 0, b"shutdown"), (0.0, 0))
+        connection._parse(late, (0.0, 0))
         await client.until(lambda: (1, h2.NO_ERROR) in client.goaways)
         assert served.node.submitted == []

@@ -1,0 +1,173 @@
+"""Serves a stream of lease keepalives for either API, and answers them in their order of arrival.
+
+Keepalives that arrive together share one call, and its repetitions of a lease count once. A client
+that repeats unanswered keepalives therefore costs a node that is behind very little.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import takewhile
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from kvraft.api.common.buffers import CALL_BYTES, Unanswered
+from kvraft.api.common.context import RequestContext
+from kvraft.api.common.errors import CallError
+from kvraft.api.common.requests import Unreadable
+from kvraft.api.common.requirements import ANY_USER
+from kvraft.api.execution.calls import Calls, Send, arrived
+from kvraft.api.execution.executor import CommandCall, Execution
+from kvraft.core.commands import LeaseKeepAlive, RenewLeases
+from kvraft.core.limits import RENEWED_LEASES
+from kvraft.core.results import SKIPPED, RenewalResult
+from kvraft.replica.keepalives import result_for
+from kvraft.replica.outcomes import Answer, RequestFailure
+
+
+class KeepAliveMessages(NamedTuple):
+    """The messages of one API."""
+
+    lease_field: str
+    """The name of the lease ID in a request and in a response."""
+    response_type: type
+    write: Callable[[int, Any, Answer | RequestFailure], None]
+    """Fills in the response for a lease ID, or raises CallError."""
+
+    def call(self, lease_id: int) -> CommandCall[Any]:
+        """Return the call that renews one lease."""
+        return CommandCall(LeaseKeepAlive(lease_id), partial(self.write, lease_id))
+
+
+class _Burst(NamedTuple):
+    """Consecutive keepalives of a stream, and the call that renews their leases."""
+
+    lease_ids: list[int]
+    renewed: tuple[int, ...]
+    """The IDs without repetitions, as they are in the command."""
+    execution: Execution
+
+
+class KeepAliveStream:
+    """Serves one stream, and limits the number of its unanswered requests."""
+
+    def __init__(
+        self,
+        calls: Calls,
+        messages: KeepAliveMessages,
+        context: RequestContext,
+        send_all: Send[Iterable[Any]],
+    ) -> None:
+        self._calls, self._messages, self._context = calls, messages, context
+        # This queue needs no size limit, because `keepalives_in_flight` limits its keepalives.
+        self._asked: asyncio.Queue[Execution | _Burst | CallError | None] = asyncio.Queue()
+        self._in_flight = 0
+        self._was_answered = asyncio.Event()
+        self._reader: asyncio.Task[None] | None = None
+        self._unanswered = Unanswered(calls.buffers, send_all)
+
+    async def run(self, requests: AsyncIterator[Any]) -> None:
+        """Serve until the client closes the stream; raise CallError if a keepalive fails."""
+        self._reader = reader = self._calls.spawn(partial(self._read, requests))
+        try:
+            while (item := await self._asked.get()) is not None:
+                if isinstance(item, CallError):
+                    raise item
+                await (self._answer_burst(item) if isinstance(item, _Burst) else self._answer(item))
+            await reader  # propagates any exception of the reader task
+        finally:
+            reader.cancel()  # if the task has failed, this stops asyncio from logging it
+            self._asked = asyncio.Queue()  # frees the keepalives without a garbage collection
+
+    def stop(self, reason: CallError) -> None:
+        """Stop reading requests. Answer the pending ones, then fail the stream with `reason`."""
+        if self._reader is not None:
+            self._reader.cancel()
+        self._asked.put_nowait(reason)
+
+    # -- Requests
+
+    async def _read(self, requests: AsyncIterator[Any]) -> None:
+        is_stranger = self._calls.gateway.access_controller.would_refuse(self._context, ANY_USER)
+        # Each refusal of a stranger costs a read barrier, and the first one ends the stream.
+        most = 1 if is_stranger else self._calls.limits.keepalives_in_flight
+        try:
+            async for request in requests:
+                room = min(most - self._in_flight, RENEWED_LEASES)
+                self._submit([request, *arrived(requests, room - 1)])
+                del request  # an idle stream must not keep its last message
+                self._unanswered.update()
+                while self._in_flight == most:
+                    self._was_answered.clear()
+                    await self._was_answered.wait()
+        except CallError as error:
+            self._asked.put_nowait(error)
+        finally:
+            self._asked.put_nowait(None)
+
+    def _submit(self, requests: list[Any]) -> None:
+        """Start one call for some requests, or one for each if an ID is invalid."""
+        readable = list(takewhile(lambda each: not isinstance(each, Unreadable), requests))
+        lease_ids = list(map(attrgetter(self._messages.lease_field), readable))
+        self._in_flight += len(lease_ids)
+        if len(lease_ids) > 1 and min(lease_ids) > 0 and self._calls.gateway.merges_keepalives:
+            renewed = tuple(dict.fromkeys(lease_ids))
+            execution = self._start(CommandCall(RenewLeases(renewed), list.append))
+            self._asked.put_nowait(_Burst(lease_ids, renewed, execution))
+        else:
+            for lease_id in lease_ids:
+                self._asked.put_nowait(self._start(self._messages.call(lease_id)))
+        if len(readable) < len(requests):
+            raise requests[len(readable)].error()
+
+    def _start(self, call: CommandCall[Any]) -> Execution:
+        return self._calls.start(self._calls.step_of(self._context), call)
+
+    # -- Responses
+
+    async def _answer(self, execution: Execution) -> None:
+        response = await self._response_of(execution)
+        await self._reply([(getattr(response, self._messages.lease_field), response)])
+
+    async def _answer_burst(self, burst: _Burst) -> None:
+        with closing(burst.execution):
+            (outcome,) = await burst.execution.response(list)
+        _, response_type, write = self._messages
+        if not (isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult)):
+            write(burst.lease_ids[0], response_type(), outcome)  # raises the error
+        assert isinstance(outcome.result, RenewalResult), outcome
+        ttls_ms = dict(zip(burst.renewed, outcome.result.ttls_ms, strict=True))
+        by_ttl: dict[int, Any] = {}
+        for ttl_ms, lease_id in {ttl: each for each, ttl in ttls_ms.items()}.items():
+            if ttl_ms != SKIPPED:
+                answer = Answer(result_for(lease_id, ttl_ms), outcome.revision, outcome.index)
+                write(lease_id, by_ttl.setdefault(ttl_ms, response_type()), answer)
+        if SKIPPED not in outcome.result.ttls_ms:
+            await self._reply([(each, by_ttl[ttls_ms[each]]) for each in burst.lease_ids])
+            return
+        # A command of its own is authorized, and audited, in full.
+        skipped = (each for each, ttl_ms in ttls_ms.items() if ttl_ms == SKIPPED)
+        alone = {each: self._start(self._messages.call(each)) for each in skipped}
+        responses = {each: by_ttl.get(ttl_ms) for each, ttl_ms in ttls_ms.items()}
+        for lease_id in burst.lease_ids:
+            if lease_id in alone:
+                responses[lease_id] = await self._response_of(alone.pop(lease_id))
+            await self._reply([(lease_id, responses[lease_id])])
+
+    async def _response_of(self, execution: Execution) -> Any:
+        with closing(execution):
+            return await execution.response(self._messages.response_type)
+
+    async def _reply(self, responses: Sequence[tuple[int, Any]]) -> None:
+        named = _with_ids(responses, self._messages.lease_field)
+        await self._unanswered.send(named, lambda: CALL_BYTES * (self._in_flight - 1))
+        self._in_flight -= len(responses)
+        self._was_answered.set()
+
+
+def _with_ids(responses: Iterable[tuple[int, Any]], lease_field: str) -> Iterator[Any]:
+    """Yield each response with its lease ID. Leases with the same TTL share one message object."""
+    for lease_id, response in responses:
+        setattr(response, lease_field, lease_id)
+        yield response

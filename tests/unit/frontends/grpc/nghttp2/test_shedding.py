@@ -1,0 +1,119 @@
+"""A node that cannot keep up with its input rejects late writes, and serves everything else."""
+
+import pytest
+import raw_http2 as h2
+from frontend_node import serving
+
+from kvraft.core.commands import LeaseGrant, Put
+from kvraft.etcd import kv_pb2 as etcd_pb2
+from kvraft.frontends.grpc.nghttp2.shedding import Shedder
+from kvraft.scheduler import Priority
+from kvraft.v1 import kv_pb2, lease_pb2
+
+pytestmark = pytest.mark.asyncio
+
+PUT = kv_pb2.PutRequest(key=b"k", value=bytes(200))
+STREAMS = range(1, 1_201, 2)
+NO_TIME_S = 1e-6
+"""With this budget, a loop iteration parses one slice of input."""
+ALWAYS_LATE = {"input_wait_ms": 0, "input_burst_ms": 0, "input_writes": 50}
+
+
+def puts(served):
+    return sum(isinstance(command, Put) for command, _ in served.node.submitted)
+
+
+async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(tls):
+    async with serving(tls, NO_TIME_S, **ALWAYS_LATE) as served:
+        served.node.apply(LeaseGrant(60_000, 7))
+        others = {
+            401: h2.call(401, "KVService/Get", kv_pb2.GetRequest(key=b"k")),
+            403: h2.call(403, "LeaseService/Revoke", lease_pb2.RevokeRequest(lease_id=7)),
+        }
+        client = await served.connect()
+        client.send(*(others.get(n) or h2.call(n, "KVService/Put", PUT) for n in STREAMS))
+        replies = {stream: await client.reply(stream) for stream in STREAMS}
+
+        assert [replies.pop(stream).status for stream in others] == [0, 0]
+        rejected = [each for each in replies.values() if each.status]
+        assert {each.error for each in rejected} == {("OVERLOAD", "NOT_APPLIED")}
+        assert {each.reset for each in rejected} == {None}
+        assert len(rejected) > len(STREAMS) / 4
+        assert puts(served) == len(replies) - len(rejected)
+        assert replies[STREAMS[-1]].status == 0, "a short queue is served, however long it waits"
+
+
+async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
+    async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
+        served.node.retries.is_overloaded = lambda: True
+        client = await served.connect()
+        client.send(h2.call(1, "/etcdserverpb.KV/Put", etcd_pb2.PutRequest(key=b"k")))
+        reply = await client.reply(1)
+        assert (reply.status, reply.fields["grpc-message"]) == (8, "etcdserver: too many requests")
+        assert served.node.submitted == []
+
+
+@pytest.mark.parametrize(
+    "limit", [{"input_wait_ms": 60_000}, {"input_burst_ms": 60_000}, {"input_writes": 1_000}]
+)
+async def test_a_burst_within_any_of_the_limits_is_served(limit):
+    async with serving(None, NO_TIME_S, **ALWAYS_LATE | limit) as served:
+        client = await served.connect()
+        client.send(*(h2.call(stream, "KVService/Put", PUT) for stream in STREAMS))
+        assert {(await client.reply(stream)).status for stream in STREAMS} == {0}
+
+
+async def test_late_keepalives_are_answered_although_heavy_work_gets_no_time():
+    async with serving(None, NO_TIME_S, input_wait_ms=1) as served:
+        served.node.apply(LeaseGrant(60_000, 7))
+        heavy = served.node.scheduler._classes[Priority.HEAVY]
+        keepalive = h2.message(lease_pb2.KeepAliveRequest(lease_id=7))
+        client = await served.connect()
+        client.send(h2.headers(1, "LeaseService/KeepAlive"), h2.data(1, keepalive * 3))
+        await client.until(lambda: len(client.replies[1].messages) == 3)
+        heavy.is_resting = True
+        client.send(h2.data(1, keepalive) * 1_100, h2.data(1, b"", end=True))
+        reply = await client.reply(1)
+        heavy.is_resting = False
+        assert (reply.status, len(reply.messages)) == (0, 1_103)
+
+
+async def test_a_burst_ends_with_half_of_a_timeout_or_with_its_time():
+    async with serving() as served:
+        now, connection = 100.0, object()
+        shedder = Shedder(served.services, lambda: now)
+        shedder.on_queued(connection, 1 << 20)
+        shedder.on_parsed(connection, 8_000, 20)
+        assert not shedder.is_late((99.0, 0), deadline=100.9), "it waited for other work"
+        shedder.writes = 2_000
+        assert not shedder.is_late((99.8, 0), deadline=100.1)
+        assert not shedder.is_late((99.0, 0), deadline=104.0)
+        assert shedder.is_late((99.0, 0), deadline=100.9)
+        now = 103.0
+        assert not shedder.is_late((100.5, 0), deadline=None), "it arrived during the burst"
+        assert shedder.is_late((101.5, 0), deadline=None)
+        now = 110.0
+        assert not shedder.is_late((109.0, 0), deadline=None), "this is a new burst"
+
+
+async def test_reading_ahead_is_bounded_and_ends_with_the_connection():
+    async with serving(None, NO_TIME_S, buffer_bytes=1 << 20) as served:
+        shedder, most = served.router.shedder, []
+        on_queued = shedder.on_queued
+        shedder.on_queued = lambda *args: (on_queued(*args), most.append(shedder.waiting_bytes))
+        client = await served.connect()
+        large = kv_pb2.PutRequest(key=b"k", value=bytes(5_000))
+        client.send(*(h2.call(stream, "KVService/Put", large) for stream in STREAMS))
+        await client.reply(STREAMS[100])
+        await served.disconnect_all()
+        assert 1 << 17 <= max(most) <= (1 << 17) + (256 << 10)
+        assert shedder.waiting_bytes == 0
+
+
+async def test_input_that_waits_is_still_parsed_after_the_client_has_closed_its_side():
+    async with serving(None, NO_TIME_S) as served:
+        client = await served.connect()
+        client.send(*(h2.call(stream, "KVService/Put", PUT) for stream in STREAMS))
+        client._writer.write_eof()
+        await client.closed()
+        assert puts(served) == len(STREAMS)
