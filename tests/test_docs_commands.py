@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import PARTS
+from benchmarks.at_scale.__main__ import PARTS as SCALE_PARTS
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
@@ -27,8 +28,9 @@ def test_every_target_and_part_exists() -> None:
 
     assert shown
     assert {line.split()[0] for line in shown} <= TARGETS
-    parts = [name for line in shown for name in re.findall(r'PART="?([\w -]+)', line)]
-    assert {part for names in parts for part in names.split()} <= PARTS.keys()
+    for line in shown:
+        parts = " ".join(re.findall(r'PART="?([\w -]+)', line)).split()
+        assert set(parts) <= set(SCALE_PARTS if line.startswith("scale") else PARTS)
 
 
 @pytest.mark.parametrize("line", sorted(set(typed("python -m"))))

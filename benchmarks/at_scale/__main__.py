@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from benchmarks.at_scale import leases, overload, watches
 from benchmarks.at_scale.figures import Figure, faults, faults_in, show
-from benchmarks.at_scale.stores import LOAD_SOURCES, Starter, installed, running
+from benchmarks.at_scale.stores import LOAD_SOURCES, OWN, Starter, installed, running
 from benchmarks.go_load import build, has_go
 from benchmarks.releases import ROOT
 from benchmarks.sizes import positive
@@ -75,7 +75,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
             parser.error(f"the part {part} needs Go on the PATH")
     options.stores = installed()
     if options.without_etcd:
-        options.stores = dict(list(options.stores.items())[:1])
+        options.stores = {OWN: options.stores[OWN]}
     elif len(options.stores) == 1 and not LOADS.keys().isdisjoint(options.parts):
         parser.error("etcd is not on the PATH; install it, or pass --without-etcd")
     return options
@@ -83,18 +83,25 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
 
 def _compare(name: str, stores: Mapping[str, Starter], sizes: Mapping[str, int]) -> list[str]:
     """Run a load on each store, print the figures, and return kvraft's faults."""
-    load = LOADS[name]
+    load, failures = LOADS[name], []
 
-    def measure(starter: Starter) -> list[Figure]:
-        with running(starter) as store:
-            figures = load.measure(store, **sizes)
-            return [*figures, faults("unprovoked elections", store.unprovoked_elections())]
+    def measure(store_name: str) -> list[Figure]:
+        try:
+            with running(stores[store_name]) as store:
+                figures = load.measure(store, **sizes)
+                return [*figures, faults("unprovoked elections", store.unprovoked_elections())]
+        except ClusterError as error:
+            print(f"{name} has no figures for {store_name}: {error}", file=sys.stderr)
+            if store_name == OWN:
+                failures.append(str(error))
+            return []
 
     build(LOAD_SOURCES)
     with load.machine(), ThreadPoolExecutor(len(stores) if load.is_concurrent else 1) as pool:
-        results = dict(zip(stores, pool.map(measure, stores.values()), strict=True))
+        measured = zip(stores, pool.map(measure, stores), strict=True)
+        results = {store_name: figures for store_name, figures in measured if figures}
     show(name, results)
-    return faults_in(results)
+    return failures + faults_in(results)
 
 
 def _run(name: str, options: argparse.Namespace) -> list[str]:
@@ -103,10 +110,7 @@ def _run(name: str, options: argparse.Namespace) -> list[str]:
         command = [sys.executable, "-m", *PROGRAMS[name]]
         status = subprocess.run(command, cwd=ROOT, check=False).returncode
         return [f"exit status {status}"] if status else []
-    try:
-        return _compare(name, options.stores, options.sizes)
-    except ClusterError as error:
-        return [str(error)]
+    return _compare(name, options.stores, options.sizes)
 
 
 def main(arguments: list[str] | None = None) -> int:

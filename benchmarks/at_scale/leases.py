@@ -2,6 +2,9 @@
 
 Each lease has one key. clientv3 renews a lease after a third of its TTL, and repeats an unanswered
 keepalive every 500 ms.
+
+kvraft's clients use all three nodes. etcd's clients use only the leader, which is etcd's best case:
+its followers forward keepalives one at a time, and fall behind at these rates.
 """
 
 import subprocess
@@ -29,12 +32,13 @@ def through_kills(store: Store, count: int = MANY, seconds: int = MANY_S) -> lis
     The cost of a keepalive is measured before the first kill.
     """
     resident = [store.resident_bytes(node) for node in NODES]
-    store.ask("grant_leases", count=count, ttl=MANY_TTL_S, clients=CLIENTS)
+    _grant(store, count, MANY_TTL_S)
     interval_s = seconds / (KILLS + 1)
     keepalive_us = _keepalive_us(store, interval_s)
     grown = max(store.resident_bytes(node) - resident[node] for node in NODES)
     for _ in range(KILLS):
         store.replace_leader()
+        store.ask("move_holders", nodes=_nodes(store))
         time.sleep(interval_s)
     return [
         Figure(f"leases with a TTL of {MANY_TTL_S} s, for {seconds} s", count),
@@ -47,7 +51,7 @@ def through_kills(store: Store, count: int = MANY, seconds: int = MANY_S) -> lis
 def beside_writer(store: Store, count: int = SHORT, seconds: int = SHORT_S) -> list[Figure]:
     """Hold `count` leases for `seconds`, while another client writes at a steady rate."""
     store.ask("start_writer", rate=WRITES_PER_S, timeout=WRITE_TIMEOUT_S)
-    store.ask("grant_leases", count=count, ttl=SHORT_TTL_S, clients=CLIENTS)
+    _grant(store, count, SHORT_TTL_S)
     keepalive_us = _keepalive_us(store, seconds)
     puts = store.ask("stop_writer")
     return [
@@ -58,6 +62,15 @@ def beside_writer(store: Store, count: int = SHORT, seconds: int = SHORT_S) -> l
         Figure("failed puts", puts["refused"]["count"] + puts["failed"]["count"], most=0),
         faults("lost leases", store.ask("count_lost", node=store.leader())["lost"]),
     ]
+
+
+def _grant(store: Store, count: int, ttl_s: int) -> None:
+    leader, nodes = store.leader(), _nodes(store)
+    store.ask("grant_leases", node=leader, count=count, ttl=ttl_s, clients=CLIENTS, nodes=nodes)
+
+
+def _nodes(store: Store) -> list[int]:
+    return list(NODES) if store.is_own else [store.leader()]
 
 
 def _keepalive_us(store: Store, seconds: float) -> float:

@@ -71,10 +71,11 @@ class Store:
 
     def __init__(self, cluster: Cluster, load: "subprocess.Popen[str]") -> None:
         self.cluster, self.load = cluster, load
+        self.is_own = isinstance(cluster, _OwnCluster)
         self._term = self.ask("status")["term"]
         self._unprovoked = 0
 
-    def ask(self, action: str, **arguments: float) -> Any:
+    def ask(self, action: str, **arguments: object) -> Any:
         """Run an action of the Go program, and return its response."""
         assert self.load.stdout is not None
         print(json.dumps({"action": action, **arguments}), file=self.load.stdin, flush=True)

@@ -2,16 +2,24 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-const leasedPrefix = "leased/"
+const (
+	leasedPrefix  = "leased/"
+	grantCallers  = 256
+	grantAttempts = 3
+)
 
 var (
-	leaseCount int64
+	leaseCount   int64
+	leaseHolders []*clientv3.Client
 	// abandoned counts the leases whose holder was told that they had ended.
 	renewals, abandoned atomic.Int64
 )
@@ -19,21 +27,50 @@ var (
 // grantLeases grants leases with one key each, and keeps them alive until the program ends.
 func grantLeases(r request) response {
 	leaseCount = int64(r.Count)
-	clients := connectMany(r.Clients, endpoints...)
-	each(r.Count, setupCallers, func(number int) {
-		client := clients[number%r.Clients]
-		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-		defer cancel()
-		lease := must(client.Grant(ctx, r.TTL))
-		responses := must(client.KeepAlive(context.Background(), lease.ID))
+	leaseHolders = connectMany(r.Clients, r.endpoints()...)
+	granter := nodeClients()[r.Node]
+	puts := make([]clientv3.Op, r.Count)
+	each(r.Count, grantCallers, func(number int) {
+		lease := grant(granter, r.TTL)
+		responses := must(leaseHolders[number%r.Clients].KeepAlive(context.Background(), lease.ID))
 		go func() {
 			for range responses {
 				renewals.Add(1)
 			}
 			abandoned.Add(1)
 		}()
-		must(client.Put(ctx, fmt.Sprintf("%s%07d", leasedPrefix, number), "", clientv3.WithLease(lease.ID)))
+		puts[number] = clientv3.OpPut(fmt.Sprintf("%s%07d", leasedPrefix, number), "", clientv3.WithLease(lease.ID))
 	})
+	batches := slices.Collect(slices.Chunk(puts, 100))
+	each(len(batches), 4, func(number int) {
+		if _, err := do(granter, clientv3.OpTxn(nil, batches[number], nil), callTimeout); err != nil {
+			for _, put := range batches[number] { // a lease that is already lost fails the whole batch
+				if _, err := do(granter, put, callTimeout); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+					must(0, err)
+				}
+			}
+		}
+	})
+	return response{}
+}
+
+// grant tries again after a failure, because only the leases that were granted are measured.
+func grant(client *clientv3.Client, ttl int64) *clientv3.LeaseGrantResponse {
+	for attempt := 1; ; attempt++ {
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+		lease, err := client.Grant(ctx, ttl)
+		cancel()
+		if err == nil || attempt == grantAttempts {
+			return must(lease, err)
+		}
+	}
+}
+
+// moveHolders gives the clients of the leases other nodes.
+func moveHolders(r request) response {
+	for _, client := range leaseHolders {
+		client.SetEndpoints(r.endpoints()...)
+	}
 	return response{}
 }
 

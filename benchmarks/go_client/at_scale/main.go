@@ -27,11 +27,7 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-const (
-	callTimeout = 30 * time.Second
-	// setupCallers is the number of concurrent calls that create leases or events.
-	setupCallers = 128
-)
+const callTimeout = 30 * time.Second
 
 var (
 	endpoints = os.Args[1:]
@@ -44,6 +40,14 @@ type request struct {
 	Node, Count, Clients, Callers, Batch int
 	TTL                                  int64
 	Rate, Seconds, Timeout               float64
+	Nodes                                []int
+}
+
+func (r request) endpoints() (chosen []string) {
+	for _, node := range r.Nodes {
+		chosen = append(chosen, endpoints[node])
+	}
+	return chosen
 }
 
 type response map[string]any
@@ -55,6 +59,7 @@ var actions = map[string]func(request) response{
 	"put_watched":    putWatched,
 	"await_events":   awaitEvents,
 	"grant_leases":   grantLeases,
+	"move_holders":   moveHolders,
 	"count_renewals": countRenewals,
 	"count_lost":     countLost,
 	"start_writer":   startWriter,

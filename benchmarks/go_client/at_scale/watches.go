@@ -11,6 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+const concurrentPuts = 500
+
 var (
 	watchCount int
 	// rounds counts the calls of putWatched, each of which causes one event for every watch.
@@ -71,7 +73,7 @@ func putUnwatched(r request) response {
 func putWatched(r request) response {
 	rounds++
 	revisions := (watchCount + r.Batch - 1) / r.Batch
-	each(revisions, max(setupCallers/r.Batch, 1), func(first int) {
+	each(revisions, max(concurrentPuts/r.Batch, 1), func(first int) {
 		var puts []clientv3.Op
 		for number := first; number < watchCount; number += revisions {
 			puts = append(puts, clientv3.OpPut(watchedKey(number), strconv.Itoa(rounds)))
