@@ -24,11 +24,13 @@ from kvraft.core.commands import (
     encode_command,
     unwrapped,
 )
+from kvraft.core.etcd_commands import EtcdDelete
 from kvraft.core.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
 from kvraft.replica.retry_queue import Retried, RetryQueue
 from kvraft.replica.sessions import SessionPool, Submitter
+from kvraft.replica.traits import may_pass
 
 TEMPORARY: Final = frozenset(
     {
@@ -117,7 +119,7 @@ class Retries:
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                if self.is_overloaded():
+                if self.is_overloaded() and not _may_release(command):
                     request.give_up(_OVERLOADED)
                 else:
                     request.wait(None, first=False)
@@ -402,3 +404,8 @@ class _Write(_Command):
         self._release()
         if self._done is not None:
             self.attempt()
+
+
+def _may_release(command: Command) -> bool:
+    """Return whether a write may end a lock or a lease. etcd's locks end with a delete."""
+    return may_pass(command) or isinstance(unwrapped(command), EtcdDelete)

@@ -82,12 +82,15 @@ class WatchStream:
                 if not self._ready:
                     await self._work.wait()
                 self._work.clear()
-                if self._failure is None:
-                    async with self._lock:
+                if self._failure is not None:
+                    break
+                async with self._lock:
+                    if self._failure is None:  # the other task may have sent half of a revision
                         await self._serve_ready()
             raise self._failure
         finally:
             reader.cancel()
+            self._failure = None  # its traceback refers to this stream
             while self._watches:
                 self._watches.popitem()[1].watcher.close_soon()
 

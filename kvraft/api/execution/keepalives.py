@@ -25,6 +25,11 @@ from kvraft.core.results import SKIPPED, RenewalResult
 from kvraft.replica.keepalives import result_for
 from kvraft.replica.outcomes import Answer, RequestFailure
 
+_NOT_RENEWED = frozenset({0, SKIPPED})
+"""The TTLs for which a lease gets a command of its own. That command is authorized and audited in
+full, and it cannot overtake the queued command that grants the lease.
+"""
+
 
 class KeepAliveMessages(NamedTuple):
     """The messages of one API."""
@@ -91,7 +96,8 @@ class KeepAliveStream:
     async def _read(self, requests: AsyncIterator[Any]) -> None:
         is_stranger = self._calls.gateway.access_controller.would_refuse(self._context, ANY_USER)
         # Each refusal of a stranger costs a read barrier, and the first one ends the stream.
-        most = 1 if is_stranger else self._calls.limits.keepalives_in_flight
+        limit = self._calls.limits.keepalives_in_flight
+        most = 1 if is_stranger else limit
         try:
             async for request in requests:
                 room = min(most - self._in_flight, RENEWED_LEASES)
@@ -101,6 +107,7 @@ class KeepAliveStream:
                 while self._in_flight == most:
                     self._was_answered.clear()
                     await self._was_answered.wait()
+                    most = limit  # the node may only have lacked the caller's login
         except CallError as error:
             self._asked.put_nowait(error)
         finally:
@@ -140,14 +147,13 @@ class KeepAliveStream:
         ttls_ms = dict(zip(burst.renewed, outcome.result.ttls_ms, strict=True))
         by_ttl: dict[int, Any] = {}
         for ttl_ms, lease_id in {ttl: each for each, ttl in ttls_ms.items()}.items():
-            if ttl_ms != SKIPPED:
+            if ttl_ms not in _NOT_RENEWED:
                 answer = Answer(result_for(lease_id, ttl_ms), outcome.revision, outcome.index)
                 write(lease_id, by_ttl.setdefault(ttl_ms, response_type()), answer)
-        if SKIPPED not in outcome.result.ttls_ms:
+        if _NOT_RENEWED.isdisjoint(outcome.result.ttls_ms):
             await self._reply([(each, by_ttl[ttls_ms[each]]) for each in burst.lease_ids])
             return
-        # A command of its own is authorized, and audited, in full.
-        skipped = (each for each, ttl_ms in ttls_ms.items() if ttl_ms == SKIPPED)
+        skipped = (each for each, ttl_ms in ttls_ms.items() if ttl_ms in _NOT_RENEWED)
         alone = {each: self._start(self._messages.call(each)) for each in skipped}
         responses = {each: by_ttl.get(ttl_ms) for each, ttl_ms in ttls_ms.items()}
         for lease_id in burst.lease_ids:

@@ -13,6 +13,7 @@ from kvraft.core.commands import (
     HashMarker,
     LeaseGrant,
     LeaseKeepAlive,
+    LeaseRevoke,
     Outcome,
     Put,
     Reason,
@@ -23,6 +24,7 @@ from kvraft.core.commands import (
     Update,
     encode_entry,
 )
+from kvraft.core.etcd_commands import EtcdDelete
 from kvraft.core.results import LeaseResult, Replayed, Resolved, SessionResult, UpdateResult
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.replica.forwarding import ForwardReply, decode, encode
@@ -422,6 +424,13 @@ def test_a_lasting_overload_rejects_new_writes_at_once_but_keeps_the_waiting_one
         reply(follower, request, UpdateResult(None, None))
     follower.tick(0.02)
     assert start(follower, PUT) == []
+
+
+@pytest.mark.parametrize("command", [LeaseRevoke(7), EtcdDelete(b"lock/7")])
+def test_a_lasting_overload_still_queues_the_end_of_a_lock(overloaded, command):
+    follower, _, _ = overloaded
+    follower.tick(2.1)
+    assert start(follower, command) == []
 
 
 def test_an_election_ends_an_overload(overloaded):

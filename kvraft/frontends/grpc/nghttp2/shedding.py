@@ -86,6 +86,8 @@ class Shedder:
                 self._waiting[connection] = left - size
             else:
                 self._renewing.discard(connection)
+        if not self._waiting:  # the node has caught up, so the next late write begins a new burst
+            self._last_late = -inf
 
     def on_closed(self, connection: Backlogged) -> None:
         self.waiting_bytes -= self._waiting.pop(connection, 0)

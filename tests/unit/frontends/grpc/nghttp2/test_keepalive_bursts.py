@@ -6,7 +6,7 @@ from closed_node import bearer, closed_node
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.access_commands import Mode
-from kvraft.core.commands import LeaseGrant, Outcome, Reason, RenewLeases
+from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, Outcome, Reason, RenewLeases
 from kvraft.etcd import lease_pb2 as etcd_pb2
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import lease_pb2
@@ -46,7 +46,7 @@ async def test_a_burst_is_one_command_without_repetitions(path):
         submitted, ttls = record_submissions(node), {1: 60, 2: 70, 3: 60, 404: 0}
         asked = [1, 2, 3] * 100 + [404, 3, 1]
         assert await renew(node, path, *asked) == ([(each, ttls[each]) for each in asked], 0)
-        assert submitted == [RenewLeases((1, 2, 3, 404))]
+        assert submitted == [RenewLeases((1, 2, 3, 404)), LeaseKeepAlive(404)]
 
 
 async def test_a_burst_is_no_longer_than_the_limit_on_unanswered_keepalives():
@@ -56,6 +56,15 @@ async def test_a_burst_is_no_longer_than_the_limit_on_unanswered_keepalives():
         responses, _ = await renew(node, ETCD, *range(1, 11))
         assert responses == [(number, 60) for number in range(1, 11)]
         assert [len(each.lease_ids) for each in submitted] == [4, 4, 2]
+
+
+async def test_a_caller_that_the_node_did_not_know_at_first_sends_bursts_too():
+    async with closed_node(Mode.OFF) as node:
+        await node.apply(*(LeaseGrant(60_000, number) for number in range(1, 5)))
+        node.services.gateway.access_controller.would_refuse = lambda *_: True
+        submitted = record_submissions(node)
+        await renew(node, OWN, 1, 2, 3, 4)
+        assert submitted == [LeaseKeepAlive(1), RenewLeases((2, 3, 4))]
 
 
 async def test_a_malformed_message_ends_the_stream_after_the_earlier_responses():

@@ -94,6 +94,11 @@ async def test_a_burst_ends_with_half_of_a_timeout_or_with_its_time():
         assert shedder.is_late((101.5, 0), deadline=None)
         now = 110.0
         assert not shedder.is_late((109.0, 0), deadline=None), "this is a new burst"
+        now = 112.0
+        assert not shedder.is_late((110.5, 0), deadline=None)
+        shedder.on_parsed(connection, (1 << 20) - 8_000, 2_600)
+        shedder.on_queued(connection, 1 << 20)
+        assert not shedder.is_late((111.5, 0), deadline=None), "the node had caught up"
 
 
 async def test_reading_ahead_is_bounded_and_ends_with_the_connection():
