@@ -41,6 +41,7 @@ class _Kind(IntEnum):
     ANSWER_WITH_DENIAL = 8  # only cluster version 5 has access control
     REPORT_WITH_ACTIVITY = 9  # sent only to peers that support version 6
     ENFORCING = 10  # sent only to peers that support version 6
+    STILL_HASHING = 11  # sent only to peers that support version 6
 
 
 _HEAD = struct.Struct("<BB")
@@ -85,6 +86,11 @@ class HashReport:
 
 
 @value
+class StillHashing:
+    """Tells the peers once per second that the sender is computing a state hash."""
+
+
+@value
 class HasRoom:
     """Tells the leader that the sender has enough free disk space to take over leadership."""
 
@@ -120,7 +126,7 @@ class Enforcing:
     """Whether the sender runs with `--require-access-control`."""
 
 
-PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report | Enforcing
+PeerMessage = Forward | ForwardReply | HashReport | StillHashing | HasRoom | Report | Enforcing
 
 
 def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
@@ -135,8 +141,9 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
             digest = bytes.fromhex(message.digest)
             fields = (message.nonce, message.index, message.revision, len(digest))
             return _HASH_HEAD.pack(_Kind.HASH, VERSION, *fields) + digest
-        case HasRoom():
-            return _HEAD.pack(_Kind.ROOM, VERSION)
+        case StillHashing() | HasRoom():
+            kind = _Kind.ROOM if isinstance(message, HasRoom) else _Kind.STILL_HASHING
+            return _HEAD.pack(kind, VERSION)
         case Report():
             return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
         case Enforcing():
@@ -214,6 +221,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one 
             if size not in _DIGEST_BYTES or len(digest) != size:
                 raise CodecError(f"invalid state hash: {len(digest)} bytes, declared length {size}")
             return HashReport(nonce, index, revision, digest.hex())
+        case _Kind.STILL_HASHING:
+            return StillHashing()
         case _Kind.ROOM:
             return HasRoom()
         case _Kind.REPORT | _Kind.EXTENDED_REPORT | _Kind.REPORT_WITH_ACTIVITY:

@@ -142,10 +142,8 @@ class ReplicaLimits:
     upgrade_pause_ms: int = 1_000
     """Interval at which the leader checks whether all members support a newer version."""
     hash_wait_ms: int = 10_000
-    """Time that `kvraft hash` waits for the hashes of the other nodes, if the store is small."""
-    hash_bytes_per_s: int = 16 << 20
-    """The lowest speed at which a node is assumed to hash its keys and values. The wait for the
-    hashes of a large store is extended accordingly.
+    """Time that `kvraft hash` waits for missing hashes, after the last report from one of those
+    nodes that it is still hashing.
     """
     hash_requests: int = 64
     """Maximum number of concurrent `kvraft hash` requests on a node."""

@@ -78,6 +78,7 @@ from kvraft.replica.forwarding import (
     HashReport,
     HasRoom,
     Report,
+    StillHashing,
     decode,
 )
 from kvraft.replica.growth import growth_warnings, unsafe_growth
@@ -452,9 +453,7 @@ class Replica:
         self, deadline: float, done: Callable[[list[StateHash] | RequestFailure], None]
     ) -> None:
         nonce = int(self._environment.random() * (1 << 53)) + 1
-        hashing_s = self.machine.state_bytes / self._limits.hash_bytes_per_s
-        limit = self.now() + self._limits.hash_wait_ms / 1000 + hashing_s
-        if self._hashes.gather(nonce, min(deadline, limit), done):
+        if self._hashes.gather(nonce, self.now(), deadline, done):
             self.submit(
                 HashMarker(nonce), deadline, lambda told: self._hashes.on_marked(nonce, told)
             )
@@ -612,6 +611,7 @@ class Replica:
         )
         self.reports.tell(report, self.now())
         self._confirmations.tell(self.machine)
+        self._hashes.report_progress(self.now())
         self._update_limits()
         if report.reaches_majority:
             self._majority_at = self.now()
@@ -849,6 +849,8 @@ class Replica:
                 self._forwarder.on_reply(peer, message)
             case HashReport():
                 self._hashes.on_report(peer, message)
+            case StillHashing():
+                self._hashes.on_progress(peer, self.now())
             case HasRoom():
                 self.handover.on_room(peer)
             case Report():

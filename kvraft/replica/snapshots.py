@@ -9,7 +9,7 @@ from kvraft.core.frozen import FrozenState, state_hash
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
-from kvraft.replica.forwarding import HashReport, encode
+from kvraft.replica.forwarding import HashReport, StillHashing, encode
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
@@ -161,7 +161,12 @@ class Snapshotter:
 # A special log entry makes every node hash its state at the same log index, so the hashes must be
 # equal. The nodes send their hashes to each other, and the node that received the client's request
 # collects them. If a node cannot compute its hash, the response lists that hash as missing.
+#
+# The time that a hash takes depends on the store's size and on the node's load, so no fixed wait is
+# right. The collecting node waits for as long as the missing nodes report that they are hashing.
 
+PROGRESS_SINCE_VERSION = 6
+"""The first version whose nodes can decode `StillHashing`."""
 
 Gathered = Callable[[list[StateHash] | RequestFailure], None]
 
@@ -178,11 +183,13 @@ class _Hashing:
 class _Request(Caller[list[StateHash] | RequestFailure]):
     """A client's request that waits for the state hashes of all nodes."""
 
-    __slots__ = ("heard", "marked", "nonce")
+    __slots__ = ("caller_deadline", "heard", "marked", "nonce")
 
     def __init__(self, nonce: int, deadline: float, done: Gathered) -> None:
         super().__init__(deadline, done)
         self.nonce = nonce
+        self.caller_deadline = deadline
+        """The caller's own limit. `deadline` is earlier while the request waits for progress."""
         self.marked = False
         """Whether the log entry that triggers the hashing has been applied."""
         self.heard: dict[str, StateHash | None] = {}
@@ -204,8 +211,8 @@ class Hashes:
         self._requests: dict[int, _Request] = {}
         self.deadlines: Deadlines[_Request] = Deadlines()
 
-    def gather(self, nonce: int, deadline: float, done: Gathered) -> bool:
-        """Collect state hashes until all nodes have reported or `deadline` passes.
+    def gather(self, nonce: int, now: float, deadline: float, done: Gathered) -> bool:
+        """Collect state hashes until all nodes have reported, no node progresses, or `deadline`.
 
         If too many hash requests are in progress, call `done` with an error and return False.
         """
@@ -214,8 +221,28 @@ class Hashes:
             done(RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return False
         request = self._requests[nonce] = _Request(nonce, deadline, done)
-        self.deadlines.add(request)
+        self._wait_for_progress(request, now)
         return True
+
+    def report_progress(self, now: float) -> None:
+        """Tell all nodes if this node is computing a hash. Called once per second."""
+        if not self.hashing:
+            return
+        for peer, hello in self._consensus.known_peers().items():
+            if peer != self._name and hello.command_version >= PROGRESS_SINCE_VERSION:
+                self._consensus.send_to_peer(peer, encode(StillHashing()))
+        self.on_progress(self._name, now)
+
+    def on_progress(self, node: str, now: float) -> None:
+        """Extend the wait of the requests that lack the hash of a node that is still hashing."""
+        for request in self._requests.values():
+            if node not in request.heard:
+                self._wait_for_progress(request, now)
+
+    def _wait_for_progress(self, request: _Request, now: float) -> None:
+        self.deadlines.discard(request)
+        request.deadline = min(request.caller_deadline, now + self._limits.hash_wait_ms / 1000)
+        self.deadlines.add(request)
 
     def on_marked(self, nonce: int, outcome: Answer | RequestFailure) -> None:
         """Handle the result of proposing the log entry that makes all nodes hash their state."""

@@ -19,11 +19,13 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_records, print_table
 from kvraft.formats.printable import printable
 from kvraft.problems import Code
-from kvraft.replica.limits import ReplicaLimits
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 
 app = Commands()
+
+HASH_TIMEOUT_S = 1_200.0
+"""Each attempt gets half of this time. A node responds earlier once no member is hashing."""
 
 
 @app.client_command("hash", "kvraft hash")
@@ -32,7 +34,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 
     Warns about endpoints of another cluster. With --data-dir, prints the hash that a stopped node
     would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a node did
-    not respond. The default time limit grows with the size of the store.
+    not respond. By default, the command waits up to 10 minutes while nodes are still hashing.
     """
     if data_dir is not None:
         result = _stored_hash(data_dir)
@@ -63,11 +65,9 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
         raise typer.Exit(3)
 
 
-def _hash_timeout_s(nodes: Sequence[NodeStatus]) -> float:
-    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
-
-    hashing_s = max(node.state_bytes for node in nodes) // ReplicaLimits().hash_bytes_per_s
-    return DEFAULT_TIMEOUT_S + 2 * hashing_s  # each attempt gets half of the time
+def _hash_timeout_s(nodes: Sequence[NodeStatus]) -> float | None:
+    """Return a long timeout, unless the client would spend it on waiting for a quorum."""
+    return HASH_TIMEOUT_S if any(node.quorum_reachable for node in nodes) else None
 
 
 def _stored_hash(data_dir: Path) -> StateHash:

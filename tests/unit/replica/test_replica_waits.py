@@ -1,14 +1,16 @@
 """Transfers, snapshots and hashes: each caller gets one answer in time."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvraft.consensus.interface import Failure, NotHandedOver
-from kvraft.core.commands import HashMarker, Outcome, Put, Reason
+from kvraft.core.commands import HashMarker, Outcome, Reason
 from kvraft.core.frozen import FrozenState
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import DeleteResult
-from kvraft.replica.forwarding import ForwardReply, HashReport, decode, encode
+from kvraft.replica.forwarding import ForwardReply, HashReport, StillHashing, decode, encode
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 
@@ -172,19 +174,25 @@ def test_a_marker_refused_after_the_deadline_is_answered_once(rig):
     assert len(outcomes) == 1
 
 
-def test_the_wait_for_hashes_grows_with_the_store(make_rig):
-    rig = make_rig(limits=ReplicaLimits(hash_bytes_per_s=1))
-    rig.bootstrap()
-    rig.lead()
-    rig.replica.submit(Put(b"k", bytes(19)), rig.deadline, lambda _: None)
+@pytest.mark.parametrize("slow", ["n1", "n2"])
+@pytest.mark.parametrize(("timeout_s", "answered_after_s"), [(600.0, 40), (25.0, 25)])
+def test_the_wait_for_hashes_lasts_while_a_node_is_hashing(rig, slow, timeout_s, answered_after_s):
+    for peer, version in (("n2", 6), ("n3", 5)):
+        rig.consensus.known[peer] = replace(rig.consensus.hello(peer), command_version=version)
+    outcomes, began = hash_outcomes(rig, seconds=timeout_s), rig.runtime.time
     rig.tick()
-    rig.consensus.commit()
-    outcomes = hash_outcomes(rig, seconds=60.0)
+    rig.consensus.commit()  # the node has no time for its own hash until the next `tick`
+    while not outcomes:
+        rig.runtime.time += 1.0
+        if rig.runtime.time - began < 30.5 and slow == "n1":
+            rig.replica.tell_peers(0)
+        elif rig.runtime.time - began < 30.5:
+            rig.replica.on_peer_message("n2", encode(StillHashing()))
+        rig.replica.expire()
 
-    rig.tick(seconds=29.0)
-    assert outcomes == []
-    rig.tick(seconds=2.0)
-    assert len(outcomes) == 1
+    assert rig.runtime.time - began == pytest.approx(answered_after_s, abs=1.01)
+    told = [peer for peer, message in rig.consensus.sent if decode(message) == StillHashing()]
+    assert set(told) == ({"n2"} if slow == "n1" else set())
 
 
 def test_a_committed_marker_without_any_hash_returns_an_empty_list(follower):
