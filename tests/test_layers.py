@@ -52,6 +52,7 @@ def test_replica_imports_nothing_that_does_io(path: Path) -> None:
         "kvraft.formats.printable",
         "kvraft.problems",
         "kvraft.scheduler",
+        "kvraft.window",
     )
 
     assert foreign(path, CORE_MAY_IMPORT | {"weakref"}, own) == set()

@@ -239,6 +239,10 @@ class RaftEngine:
     def known_peers(self) -> Mapping[str, Hello]:
         return {**self._links.hellos(), self._shared.name: self._membership.hello()}
 
+    @property
+    def round_trip_s(self) -> float:
+        return self._shared.round_trip_s
+
     def quorum_reachable(self) -> bool:
         if not self._membership.permissions.may_vote:
             return False
@@ -587,6 +591,7 @@ class RaftEngine:
             return
         if not self._shared.disk_stalled:
             leader.contact.beat_if_due(now)
+        shared.round_trip_s = leader.contact.measure_round_trip(now)
         leader.replication.poll(now)
         leader.sender.poll(now)
         leader.replication.report_majority()

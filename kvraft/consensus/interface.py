@@ -461,6 +461,10 @@ class Consensus(LinkListener, Protocol):
     def known_peers(self) -> Mapping[str, Hello]:
         """Return the latest handshake message of each known member, including this node."""
 
+    @property
+    def round_trip_s(self) -> float:
+        """On the leader, the network's round trip to a majority, without queueing; 0 if unknown."""
+
     def quorum_reachable(self) -> bool:
         """Return whether this node can currently serve requests that need a quorum.
 

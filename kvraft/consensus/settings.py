@@ -45,7 +45,8 @@ class Timing:
     tell_commit_ms: int = 5
     """Time after which the leader sends a new commit index in a separate message, if no append has
     carried it. Under load, the delay can double. The default is long enough for a busy client's
-    next write to arrive, and too short for watchers to notice.
+    next write to arrive, and too short for watchers to notice. If the round trip to the followers
+    is longer than this time, the leader announces the commit of an infrequent write at once.
     """
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""

@@ -65,6 +65,8 @@ class Shared:
 
     disk_stalled: bool = False
     """Whether an fsync is hanging. If so, the node stops campaigning and sending heartbeats."""
+    round_trip_s: float = 0.0
+    """The round trip to a majority, as this node last measured it as the leader."""
     last_heartbeat: int = 0
     last_append: int = 0
     """Sequence number of the last append message sent. It is not reset in a new term."""

@@ -110,6 +110,7 @@ class Log:
 
     role = Role.LEADER
     term = 1
+    round_trip_s = 0.0
     serving_floor = ServingFloor(is_caught_up=True)
 
     def __init__(self, replica: Replica) -> None:

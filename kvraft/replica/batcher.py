@@ -30,6 +30,7 @@ from kvraft.replica.commit_delay import CommitDelay
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.traits import EntryCosts, may_pass
+from kvraft.window import Window
 
 OVERHEAD_BYTES = 64
 """Memory used by a queued command in addition to its encoding."""
@@ -148,6 +149,7 @@ class InFlightEntry(NamedTuple):
     entry: Entry
     batch: list[_Waiting]
     proposed_at: float
+    cost: int
 
 
 @value
@@ -171,6 +173,8 @@ class Batcher:
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
         delay: CommitDelay,
+        window: Window,
+        now: Callable[[], float],
         throttle: Throttle,
         unix_ms: Callable[[], int],
     ) -> None:
@@ -185,7 +189,7 @@ class Batcher:
         self._costs = costs
         self._may_still_gather = may_gather
         self._wake = wake
-        self._delay = delay
+        self._delay, self._window, self._now = delay, window, now
         self._throttle = throttle
         self._unix_ms = unix_ms
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
@@ -287,9 +291,10 @@ class Batcher:
             is_backlog = congestion.behind or self.queue_bytes >= self._limits.batch_bytes
             if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
                 return
-            batch = self._take(now)
+            batch, cost = self._take(now)
             if delay.is_active or queued >= self._limits.commit_delay_commands:
-                delay.proposed(now, queued - len(self._queue))
+                # A window's spacing already delays entries, so a commit delay would add nothing.
+                delay.proposed(now, queued - len(self._queue) if self._window.size == 1 else 0)
             self.overloaded = None
             is_left = bool(self._first or self._queue)
             # Commands that did not fit into this entry are proposed without a batching delay.
@@ -298,18 +303,26 @@ class Batcher:
                 if is_left or congestion.behind:
                     congestion.proposed(now, batch, more=is_left)
                 congestion.at = now
-                self._propose(stamp_ms, batch, now)
+                self._propose(stamp_ms, batch, cost, now)
 
     def may_propose(self) -> bool:
-        """Return whether the limit on uncommitted log entries allows another proposal.
+        """Return whether the uncommitted log entries leave room for another proposal.
 
         One extra entry may follow an entry with one command, unless the commit delay is active.
-        This saves a lock release from waiting for another client's request to commit.
+        This saves a lock release from waiting for another client's request to commit. Further
+        entries need a wider window, which only distant followers open.
         """
-        flights, most = self._in_flight, self._limits.entries_in_flight
-        if len(flights) == most:
-            return len(flights[-1].batch) <= 1 and not self._delay.is_active
-        return len(flights) < most
+        flights, limits = self._in_flight, self._limits
+        count, least = len(flights), limits.entries_in_flight
+        if count < least or (
+            count == least and len(flights[-1].batch) <= 1 and not self._delay.is_active
+        ):
+            return True
+        return (
+            self._window.is_open(count)
+            and sum([len(each.payload) for each in flights]) < limits.window_bytes
+            and sum([each.cost for each in flights]) < limits.window_cost
+        )
 
     @property
     def is_gathering(self) -> bool:
@@ -320,7 +333,7 @@ class Batcher:
     def tick(self, now: float, stamp_ms: int) -> None:
         """Propose an empty entry to advance the cluster's clock, unless an entry is in flight."""
         if not self._in_flight:
-            self._propose(stamp_ms, [], now)
+            self._propose(stamp_ms, [], 0, now)
 
     def known(self, payload: bytes) -> InFlightEntry | None:
         """Return the in-flight entry with this payload, if this node proposed it."""
@@ -379,8 +392,8 @@ class Batcher:
             self.overloaded = failure
         return failure
 
-    def _take(self, now: float) -> list[_Waiting]:
-        """Take the commands for one entry. Neither queue can starve the other.
+    def _take(self, now: float) -> tuple[list[_Waiting], int]:
+        """Take the commands for one entry, and return their cost. No queue can starve the other.
 
         The first command of each queue always fits, even if it is as large as an entry.
         """
@@ -409,9 +422,9 @@ class Batcher:
                     self.expiries_ms.pop(waiting, None)
                 if waiting.deadline <= now:
                     self._finish(waiting, late_unproposed())
-        return batch
+        return batch, cost
 
-    def _propose(self, stamp_ms: int, batch: list[_Waiting], now: float) -> None:
+    def _propose(self, stamp_ms: int, batch: list[_Waiting], cost: int, now: float) -> None:
         self.commands += len(batch)
         self.stamp_ms = stamp_ms
         nonce, self._nonce = self._nonce, None
@@ -423,13 +436,16 @@ class Batcher:
         payload = assemble_entry(
             stamp_ms, encoded, rebinds=rebinds(commands), unix_ms=entry.unix_ms
         )
-        flight = InFlightEntry(payload, entry, batch, now)
+        flight = InFlightEntry(payload, entry, batch, now, cost)
         self._in_flight.append(flight)
+        self._window.on_started(now)
         self.entries += 1
 
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]
-            if nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
+            if isinstance(outcome, Applied):
+                self._window.on_finished(self._now() - now, self._consensus.round_trip_s)
+            elif nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
                 self._nonce = nonce
             if self._first or self._queue:  # more commands are queued, and may be ready to propose
                 if self._may_gather:  # stop delaying lock requests once their lock is free

@@ -20,10 +20,17 @@ class ReplicaLimits:
     comparison, a put costs 1. Such a command takes about 23 ms, and gets its own log entry.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries; further commands wait for the next batch. One
+    """Number of uncommitted log entries after which further commands wait for the next batch. One
     extra entry may follow an entry with one command, unless `commit_delay_ms` applies. In
     benchmarks, a value of 2 halved the batch size and cut throughput by a third, because each entry
-    has a fixed CPU cost.
+    has a fixed CPU cost. If the round trip to the followers is most of a commit's latency, the
+    leader widens this window to as many as 17 entries.
+    """
+    window_bytes: int = 2 << 20
+    """Total size of the uncommitted log entries at which the leader stops widening its window."""
+    window_cost: int = 1_024
+    """Total estimated cost of the uncommitted log entries at which the leader stops widening its
+    window. These entries can commit together, and applying them must not delay a heartbeat.
     """
     commit_delay_ms: int = 3
     """Maximum time for which the leader waits for more commands, if its queue has fewer than half

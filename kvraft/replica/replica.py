@@ -112,6 +112,7 @@ from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.watches import Alarm, WatchHub
 from kvraft.scheduler import Job, Priority, Scheduler
+from kvraft.window import Window
 
 # -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
 #
@@ -314,6 +315,8 @@ class Replica:
             may_gather=lambda command: will_queue(command, self.machine),
             wake=environment.wake,
             delay=CommitDelay(limits, environment.wake_in),
+            window=Window(self.now, environment.wake_in),
+            now=self.now,
             throttle=self._throttle,
             unix_ms=self._entry_unix_ms,
         )
@@ -936,7 +939,7 @@ class Replica:
         self._batcher.submit(
             command, deadline, done, first=first, gather_from=gather_from, expiry_ms=expiry_ms
         )
-        if not self._batcher.may_propose():  # the batcher wakes the loop after the entry in flight
+        if not self._batcher.may_propose():  # the batcher wakes the loop when it has room
             self._has_accepted = True
         elif not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._has_accepted = True

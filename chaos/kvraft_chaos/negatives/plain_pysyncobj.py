@@ -155,6 +155,8 @@ class _NoSnapshot:
 class PlainEngine:
     """Implements kvraft's consensus interface with the unmodified PySyncObj library."""
 
+    round_trip_s = 0.0
+
     def __init__(
         self, config: ServerConfig, endpoint: str, runtime: Runtime, application: Application
     ) -> None:

@@ -22,6 +22,7 @@ from kvraft_chaos.simulation import (
 from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.damage import DAMAGE
+from kvraft_chaos.simulation.distance import DISTANCE
 from kvraft_chaos.simulation.etcd import workload as etcd
 from kvraft_chaos.simulation.members import MEMBERS
 from kvraft_chaos.simulation.mutants import MUTANTS
@@ -111,7 +112,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
             "--plan cannot be combined with --mutants, --replay, --workload, --upgrade-from, "
             "--liveness or --keep"
         )
-    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, MEMBERS, STRANGERS)
+    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS)
     if has_own_faults and (options.liveness or options.upgrade_from):
         parser.error(
             f"--workload {options.workload} cannot be combined with --liveness or --upgrade-from, "
@@ -148,12 +149,13 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, MEMBERS, STRANGERS),
+        choices=(*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS),
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
         f"{ACCESS} (users whose rights keep changing), "
         f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
+        f"{DISTANCE} (long and uneven delays between the nodes), "
         f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
         "cluster); the default is a random mix of client operations",
     )

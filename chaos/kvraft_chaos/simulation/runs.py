@@ -1,7 +1,7 @@
 """Runs simulations for one or many seeds, and checks whether they detect injected bugs."""
 
 import gc
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -14,6 +14,7 @@ from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
+from kvraft_chaos.simulation.distance import DISTANCE, DistanceCampaign
 from kvraft_chaos.simulation.etcd.workload import ETCD
 from kvraft_chaos.simulation.liveness import LivenessCampaign
 from kvraft_chaos.simulation.members import MEMBERS, MembersCampaign
@@ -32,6 +33,11 @@ CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
 UPGRADE_EVERY = 3
 """In the `etcd` workload, the multiples of this number are seeds with a rolling upgrade."""
+_CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
+    ACCESS: AccessCampaign,
+    DAMAGE: DamageCampaign,
+    DISTANCE: DistanceCampaign,
+}
 
 
 def run_seed(
@@ -65,9 +71,8 @@ def run_seed(
             return PlannedCampaign(planned, seed, switches).run()
         if workload == OPERATORS:
             return Operators(seed, size, switches).run()
-        if workload in (ACCESS, DAMAGE):
-            campaign = AccessCampaign if workload == ACCESS else DamageCampaign
-            return campaign(seed, size, switches, plan).run()
+        if workload in _CAMPAIGNS:
+            return _CAMPAIGNS[workload](seed, size, switches, plan).run()
         if workload in (MEMBERS, STRANGERS):
             changing = MembersCampaign if workload == MEMBERS else StrangersCampaign
             return changing(seed, switches, plan).run()

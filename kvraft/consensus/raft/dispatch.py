@@ -190,7 +190,7 @@ class Dispatcher:
         """
         leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
-            self._reads.on_ask(peer, message)
+            self._reads.on_ask(peer, message, counts=self._membership.counts(peer))
 
     def _join(self, peer: str, message: m.Join) -> None:
         hello, shared, leader = self._links[peer].hello, self._shared, self._leadership.current

@@ -1,6 +1,6 @@
 """Elections: heartbeats and votes."""
 
-from collections import deque
+from collections import defaultdict, deque
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX
@@ -16,6 +16,7 @@ from kvraft.consensus.messages import (
     VoteRequest,
 )
 from kvraft.consensus.shared import Shared
+from kvraft.window import RecentMinimum
 
 # -- Heartbeats
 # Heartbeats are numbered, and each response echoes the number. The leader uses the responses to
@@ -40,6 +41,7 @@ class LeaderContact:
         now = shared.runtime.now()
         self._sent_at: dict[int, float] = {}
         self._echoed: dict[str, int] = {}
+        self._round_trips: defaultdict[str, RecentMinimum] = defaultdict(RecentMinimum)
         # A new leader assumes that it is in contact with all voters, as it has just been elected.
         counting = filter(membership.counts, shared.peers)
         self._contact = dict.fromkeys(counting, now) | {shared.name: _ALWAYS}
@@ -50,6 +52,7 @@ class LeaderContact:
     def forget(self, peer: str) -> None:
         """Discard a peer's heartbeat responses, because it was removed or has a new disk."""
         self._echoed.pop(peer, None)
+        self._round_trips.pop(peer, None)
         self._contact.pop(peer, None)
         self._count()
 
@@ -57,6 +60,17 @@ class LeaderContact:
         for peer in self._contact.keys() - {self._shared.name, *self._shared.peers}:
             self.forget(peer)
         self._count()
+
+    def measure_round_trip(self, now: float) -> float:
+        """Return the round trip to the nearest majority that responds, or 0 if it is unknown."""
+        shared = self._shared
+        since = now - shared.timing.election_min_ms / 1000
+        negated = {shared.name: 0.0}  # `reached` finds the highest value of a majority
+        for peer, round_trip in self._round_trips.items():
+            if self._contact[peer] >= since:
+                negated[peer] = -round_trip.value
+        reached = shared.configuration.reached(negated, _NEVER)
+        return 0.0 if reached == _NEVER else -reached
 
     def beat_if_due(self, now: float) -> None:
         if now >= self._due:
@@ -80,9 +94,11 @@ class LeaderContact:
             return False
         if message.number > self._echoed.get(peer, 0):
             self._echoed[peer] = message.number
-            sent_at = self._sent_at.get(message.number)
+            sent_at, now = self._sent_at.get(message.number), self._shared.runtime.now()
+            if sent_at is not None:
+                self._round_trips[peer].add(now, now - sent_at)
             if not self._shared.switches.send_time_contact:
-                sent_at = self._shared.runtime.now()
+                sent_at = now
             if sent_at is not None:
                 self._contact[peer] = max(sent_at, self._contact.get(peer, sent_at))
                 self._count()

@@ -296,6 +296,8 @@ class Replication:
         self._membership = membership
         self._handshake = handshake
         self._sender = sender
+        self.sent_at = 0.0
+        """Time at which the last append was sent to any follower."""
         self._reported = 0
         """The highest index reported to SyncObj as stored on a majority."""
         self.followers = {
@@ -398,7 +400,7 @@ class Replication:
                 # The log is unreadable, so send a snapshot that includes the damaged entries.
                 self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
-        now = shared.runtime.now()
+        self.sent_at = now = shared.runtime.now()
         for part in self._parts(entries):
             pause = self._send_part(peer, follower, previous, part, now)
             if pause is not None:
@@ -609,7 +611,9 @@ class Replication:
 
 # -- Commit notices: the next append carries the commit index, or else a delayed message
 # The leader delays sending a new commit index. Sending it at once would wake the followers, which
-# would then compete with the client's next write for the CPU.
+# would then compete with the client's next write for the CPU. Distant followers do not share the
+# leader's machine, so they get the commit index at once, unless writes are so frequent that an
+# append will carry it.
 
 
 _NEVER = float("inf")
@@ -631,8 +635,11 @@ class CommitNotices:
     def schedule(self) -> None:
         """Schedule sending the commit index to the followers, because it has advanced."""
         self.newest = self._shared.syncobj.commit
-        pause_s = self._shared.timing.tell_commit_ms / 1000
-        self._notify_at = self._shared.runtime.now() + pause_s
+        now, pause_s = self._shared.runtime.now(), self._shared.timing.tell_commit_ms / 1000
+        if self._shared.round_trip_s > pause_s and now - self._replication.sent_at > 2 * pause_s:
+            self._replication.send_commit(self.newest)
+            return
+        self._notify_at = now + pause_s
         if self.check_at == _NEVER:
             self.check_at, self._due = self._notify_at, self.newest
             self._shared.runtime.wake_in(pause_s)

@@ -66,6 +66,7 @@ class FakeConsensus:
         self.term = 1
         self.serving_floor = ServingFloor()
         self.reachable = True
+        self.round_trip_s = 0.0
         self.takes_messages = True
         self.connected = True
         self.behind = ""

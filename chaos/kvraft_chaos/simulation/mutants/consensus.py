@@ -22,7 +22,8 @@ from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
-from kvraft.consensus.messages import ReadAnswer
+from kvraft.consensus.messages import ReadAnswer, ReadAsk
+from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.replication import AppendReceiver, Follower, Proposals, Replication
@@ -143,6 +144,33 @@ def readindex_id_reused() -> Patch:
         ask(self, now, leader)
 
     return replaced(Reads, "_ask_leader", without_new_number)
+
+
+@mutant("a_read_joins_no_earlier_barrier", "stale-read")
+def read_joins_an_earlier_barrier() -> Patch:
+    """Bug: a read is added to the newest read barrier that is already in flight."""
+    ask = Reads.ask
+
+    def join(self: Reads, done: BarrierDone) -> None:
+        ask(self, done)
+        if self._attempts:
+            self._attempts[-1].barriers.append(self._queued.pop())
+
+    return replaced(Reads, "ask", join)
+
+
+@mutant("a_follower_and_the_leader_are_no_majority_of_five", "stale-read")
+def any_follower_confirms_its_own_read() -> Patch:
+    """Bug: the leader confirms a follower's read without heartbeats in a cluster of any size."""
+    on_ask = Reads.on_ask
+
+    def as_one_of_three(self: Reads, peer: str, message: ReadAsk, *, counts: bool) -> None:
+        shared, real = self._shared, self._shared.configuration
+        shared.configuration = Configuration(frozenset({shared.name, peer}))
+        on_ask(self, peer, message, counts=counts)
+        shared.configuration = real
+
+    return replaced(Reads, "on_ask", as_one_of_three)
 
 
 @mutant("isolated_leader_steps_down_and_reads_nothing_stale", "read-without-quorum")

@@ -137,6 +137,50 @@ def a_read_counts_only_answers_to_a_later_round(world: World) -> Findings:
     return findings(deposed_already=not leads, stale_read=read.acknowledged and read.value == "old")
 
 
+@schedule()
+def a_read_joins_no_earlier_barrier(world: World) -> Findings:
+    """A write is acknowledged while the response to a follower's earlier barrier is in flight."""
+    world.boot("A")
+    world.write("A", "old")
+    world.until(world.converged)
+    world.run(0.1)
+    world.network.links["A", "B"].delay = (0.2, 0.2)
+    early = world.read("B")
+    world.run(0.02)
+    write = world.write("A", "new")
+    world.until(lambda: write.acknowledged)
+    is_overlapping = not early.done
+    late = world.read("B")
+    world.until(lambda: late.done)
+    return findings(
+        no_overlap=not is_overlapping,
+        stale_read=late.acknowledged and late.value != "new",
+        unanswered=not late.acknowledged,
+    )
+
+
+@schedule(size=5)
+def a_follower_and_the_leader_are_no_majority_of_five(world: World) -> Findings:
+    """A deposed leader and one follower are cut off, and neither has noticed it yet."""
+    world.boot("A")
+    world.write("A", "old")
+    world.run(0.3)
+    for name in "AB":
+        world[name].clock.set_rate(0.001)
+        for other in "CDE":
+            world.cut(name, other)
+    world.until(lambda: world.leader() in ("C", "D", "E"))
+    write = world.write(leader(world), "new")
+    world.until(lambda: write.acknowledged)
+    leads = world["A"].leads
+    read = world.read("B")
+    world.run(0.1)
+    for name in "AB":
+        world[name].clock.set_rate(1.0)
+    world.run(2.0)
+    return findings(deposed_already=not leads, stale_read=read.acknowledged and read.value == "old")
+
+
 @schedule(guards={"prevote": "elections", "stickiness": "elections"})
 def partial_partition_is_stable(world: World) -> Findings:
     world.boot("A")
@@ -502,7 +546,7 @@ def an_old_answer_serves_no_newer_read(world: World) -> Findings:
     )
 
 
-@schedule()
+@schedule(size=5)
 def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
     """A follower restarts while its read index request is pending. The old response must not be
     used for a read in the new process.
@@ -510,12 +554,13 @@ def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
     world.boot("A")
     world.write("A", "old")
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")
-    world.cut_off("C")
+    world.cut_off("D")
+    world.cut_off("E")
     world.network.links["A", "B"].delay = (0.1, 0.1)
     world.run(0.15)
     world.read("B")
-    # Let B's read index request reach the leader. Because C is isolated, the leader needs a
-    # heartbeat response from B before it can respond.
+    # Let B's read index request reach the leader. Because D and E are isolated, the leader
+    # needs a heartbeat response from B before it can respond.
     world.run(0.01)
     world.crash("B")
     world.restart("B")
