@@ -18,6 +18,7 @@ from rich.progress import Progress as Bars
 from benchmarks import (
     access,
     checker,
+    distance,
     failover,
     hot_key,
     leases,
@@ -48,6 +49,7 @@ PARTS: dict[str, Part] = {
     "writes": writes.run,
     "access": access.run,
     **{name: partial(side_by_side.run, [name]) for name in side_by_side.CASES},
+    "distance": distance.run,
     "memory": memory.run,
     "memory-peers": memory_peers.run,
     "snapshots": snapshots.run,
@@ -79,8 +81,8 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
         action="append",
         default=[],
         metavar="TEXT",
-        help=f"in {', '.join(side_by_side.CASES)}: run only the cases whose names contain TEXT; "
-        "can be repeated",
+        help=f"in {', '.join(side_by_side.CASES)} and distance: run only the cases whose names "
+        "contain TEXT; can be repeated",
     )
     parser.add_argument("--json", type=Path, default=Path("runs/bench.json"), metavar="FILE")
     options = parser.parse_args(arguments)
@@ -89,10 +91,12 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
             parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
     options.parts = options.parts or list(PARTS)
     sizes = QUICK if options.quick else FULL
+    names = [case.name for case in side_by_side.cases_of(options.parts, sizes)]
+    names += distance.case_names(sizes) if "distance" in options.parts else ()
     for text in options.case:
-        if not side_by_side.cases_of(options.parts, replace(sizes, case_names=(text,))):
-            names = "; ".join(case.name for case in side_by_side.cases_of(options.parts, sizes))
-            parser.error(f"no case name contains {text!r}; these parts have: {names or 'no cases'}")
+        if not any(text in name for name in names):
+            known = "; ".join(names) or "no cases"
+            parser.error(f"no case name contains {text!r}; these parts have: {known}")
     options.sizes = replace(
         sizes,
         rounds=options.rounds or sizes.rounds,

@@ -134,7 +134,7 @@ async def _run_case(
             go_client(kind, case.workload, 1, endpoint) as other,
         ):
             meter = Meter(servers.pids, store.leader, other.pids)
-            return await _figures(what, partial(_beside, ranges, other), meter, sizes)
+            return await figures_of(what, partial(_beside, ranges, other), meter, sizes)
     if case.workload in GO:
         processes = go_client(kind, case.workload, case.callers, endpoint)
     elif case.workload == PROCESSES:
@@ -142,10 +142,10 @@ async def _run_case(
     else:
         await store.prepare(range(case.callers))
         loop = partial(closed_loop, store.operations[case.workload], case.callers)
-        return await _figures(what, loop, Meter(servers.pids, store.leader), sizes)
+        return await figures_of(what, loop, Meter(servers.pids, store.leader), sizes)
     with processes as clients:
         meter = Meter(servers.pids, store.leader, clients.pids)
-        return await _figures(what, clients.closed_loop, meter, sizes)
+        return await figures_of(what, clients.closed_loop, meter, sizes)
 
 
 async def _beside(
@@ -164,9 +164,10 @@ async def _beside(
     return results
 
 
-async def _figures(
+async def figures_of(
     what: str, loop: Callable[..., Awaitable[Measured]], meter: Meter, sizes: Sizes
 ) -> Figures:
+    """Run a load once, and return its rate, latencies and CPU time per operation."""
     # If no operation finished, the machine probably stalled, so measure again for longer.
     for seconds in (sizes.case_s, 10 * sizes.case_s):
         measured = await loop(seconds, warm_s=sizes.case_warm_s, at_edge=meter.mark)

@@ -41,6 +41,7 @@ class Sizes:
     """Maximum number of callers that read large ranges in a benchmark case."""
     case_names: tuple[str, ...] = ("",)
     """Only benchmark cases whose names contain one of these texts are run."""
+    round_trips_ms: tuple[int, ...] = (0, 2, 20, 50)
     hot_s: float = 3.0
     locks_s: float = 2.5
     lock_waiters: int = 64
@@ -100,6 +101,7 @@ QUICK = Sizes(
     case_callers=64,
     case_processes=2,
     case_range_callers=2,
+    round_trips_ms=(2,),
     hot_s=0.1,
     locks_s=0.2,
     lock_waiters=8,

@@ -1,9 +1,11 @@
 // Command go_client drives kvraft or etcd with grpc-go. Each caller has its own connection and its
 // own key, and always has one unary call in flight.
 //
-//	go_client kvraft|etcd|clientv3 cas|put|read|mixed|range CALLERS HOST:PORT
+//	go_client kvraft|etcd|clientv3 cas|put|steady|read|mixed|range|lock CALLERS ENDPOINTS
 //
-// The first argument selects the API and the library. The range workload needs clientv3.
+// The first argument selects the API and the library. The range and lock workloads need clientv3,
+// and only clientv3 accepts several endpoints, which it uses in turn. In the steady workload, each
+// caller starts five puts per second.
 //
 // The program follows the protocol of client_processes.py: it prints a line when it is ready, reads
 // lines with a warm-up time and a measuring time in seconds, and responds to each with one line of
@@ -24,17 +26,21 @@ import (
 	"time"
 )
 
-const usage = "usage: go_client kvraft|etcd|clientv3 cas|put|read|mixed|range CALLERS HOST:PORT"
+const usage = "usage: go_client kvraft|etcd|clientv3 cas|put|steady|read|mixed|range|lock CALLERS ENDPOINTS"
+
+const steadyPeriod = 200 * time.Millisecond
 
 // padding extends a counter of 16 digits to the value size of the Python callers, 256 bytes.
 var padding = bytes.Repeat([]byte("v"), 240)
 
 var workloads = map[string]func(*caller){
-	"cas":   (*caller).compareAndSet,
-	"put":   (*caller).put,
-	"read":  (*caller).read,
-	"mixed": (*caller).putOrRead,
-	"range": func(c *caller) { c.store.(etcdClient).readRange() },
+	"cas":    (*caller).compareAndSet,
+	"put":    (*caller).put,
+	"steady": (*caller).put,
+	"lock":   func(c *caller) { c.store.(*etcdClient).lockAndUnlock() },
+	"read":   (*caller).read,
+	"mixed":  (*caller).putOrRead,
+	"range":  func(c *caller) { c.store.(*etcdClient).readRange() },
 }
 
 // A caller is the only writer of its key, so it knows the key's value and revision.
@@ -86,21 +92,26 @@ func (c *caller) read() {
 }
 
 // measure returns the latencies, in milliseconds, of the operations that finish after the warm-up
-// and within the measuring time.
-func measure(callers []*caller, operation func(*caller), warmUp, duration time.Duration) []float64 {
-	begin := time.Now().Add(warmUp)
+// and within the measuring time. With a period, the callers take evenly spaced turns in it.
+func measure(
+	callers []*caller, operation func(*caller), period, warmUp, duration time.Duration,
+) []float64 {
+	started := time.Now()
+	begin := started.Add(warmUp)
 	end := begin.Add(duration)
 	latencies := make([][]float64, len(callers))
 	var running sync.WaitGroup
 	for number, c := range callers {
 		running.Go(func() {
-			for sent := time.Now(); sent.Before(end); {
+			turn := started.Add(period * time.Duration(number) / time.Duration(len(callers)))
+			for ; turn.Before(end) && time.Now().Before(end); turn = turn.Add(period) {
+				time.Sleep(time.Until(turn))
+				sent := time.Now()
 				operation(c)
 				done := time.Now()
 				if done.After(begin) && done.Before(end) {
 					latencies[number] = append(latencies[number], done.Sub(sent).Seconds()*1e3)
 				}
-				sent = done
 			}
 		})
 	}
@@ -127,15 +138,22 @@ func main() {
 	open, operation := stores[os.Args[1]], workloads[os.Args[2]]
 	count, err := strconv.Atoi(os.Args[3])
 	isRange := os.Args[2] == "range"
-	if open == nil || operation == nil || err != nil || count < 1 || (isRange && os.Args[1] != "clientv3") {
+	isSupported := os.Args[1] == "clientv3" || !(isRange || os.Args[2] == "lock")
+	if open == nil || operation == nil || err != nil || count < 1 || !isSupported {
 		log.Fatal(usage)
 	}
-	callers := make([]*caller, count)
-	for number := range callers {
-		callers[number] = newCaller(open(os.Args[4]), number)
+	var period time.Duration
+	if os.Args[2] == "steady" {
+		period = steadyPeriod
 	}
+	callers := make([]*caller, count)
+	var connecting sync.WaitGroup
+	for number := range callers {
+		connecting.Go(func() { callers[number] = newCaller(open(os.Args[4]), number) })
+	}
+	connecting.Wait()
 	if isRange {
-		callers[0].store.(etcdClient).fillRange(callers[0].value)
+		callers[0].store.(*etcdClient).fillRange(callers[0].value)
 	}
 	respond("ready")
 	for {
@@ -145,7 +163,7 @@ func main() {
 		} else if err != nil {
 			log.Fatalf("cannot read the warm-up time and the measuring time: %v", err)
 		}
-		latencies := measure(callers, operation, seconds(warmUp), seconds(duration))
+		latencies := measure(callers, operation, period, seconds(warmUp), seconds(duration))
 		respond(map[string]any{"seconds": duration, "took_ms": latencies})
 	}
 }

@@ -42,11 +42,13 @@ def version(binary: str) -> str:
 class EtcdCluster:
     """Three etcd servers with default settings, which can be killed and started one by one."""
 
-    def __init__(self, binary: str, directory: Path) -> None:
-        self._binary, self._directory = binary, directory
+    def __init__(self, binary: str, directory: Path, relay_offset: int = 0) -> None:
+        """The servers dial each other `relay_offset` above their `peer_ports`."""
+        self._binary, self._directory, self._relay_offset = binary, directory, relay_offset
         base = free_base_port(3, PORT_STEP)
-        self._ports = [base + number * PORT_STEP for number in range(3)]
-        self.endpoints = [f"{HOST}:{port}" for port in self._ports]
+        ports = [base + number * PORT_STEP for number in range(3)]
+        self.endpoints = [f"{HOST}:{port}" for port in ports]
+        self.peer_ports = [port + 1 for port in ports]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         """The running servers, by their position in `endpoints`."""
 
@@ -56,12 +58,13 @@ class EtcdCluster:
 
     def start(self, number: int) -> None:
         """Start a server, without waiting until it is ready."""
-        peers = [f"http://{HOST}:{port + 1}" for port in self._ports]
+        peers = [f"http://{HOST}:{port + self._relay_offset}" for port in self.peer_ports]
         members = ",".join(f"e{each}={url}" for each, url in enumerate(peers))
         name, client, peer = f"e{number}", f"http://{self.endpoints[number]}", peers[number]
         command = [self._binary, "--name", name, "--data-dir", str(self._directory / name)]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        command += ["--listen-peer-urls", f"http://{HOST}:{self.peer_ports[number]}"]
+        command += ["--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", members, "--log-level", "error"]
         with (self._directory / "log").open("ab") as log:
             # Linux shares the processors between sessions, and each kvraft node has its own.
@@ -76,10 +79,10 @@ class EtcdCluster:
 
 
 @contextlib.contextmanager
-def etcd_cluster(binary: str) -> Iterator[EtcdCluster]:
+def etcd_cluster(binary: str, *, relay_offset: int = 0) -> Iterator[EtcdCluster]:
     """Start three etcd servers; stop them and delete their data on exit."""
     with tempfile.TemporaryDirectory(prefix="etcd-bench-") as directory:
-        cluster = EtcdCluster(binary, Path(directory))
+        cluster = EtcdCluster(binary, Path(directory), relay_offset)
         try:
             for number in range(len(cluster.endpoints)):
                 cluster.start(number)

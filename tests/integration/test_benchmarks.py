@@ -12,6 +12,7 @@ import pytest
 from benchmarks import one_loop, table, versus_release
 from benchmarks.__main__ import PARTS, _together, main
 from benchmarks.contenders import GO_CAS, GO_READ, OWN, RELEASED, contenders
+from benchmarks.distance import LOADS, OWN_CLIENT
 from benchmarks.go_load import go_client, has_go
 from benchmarks.peers.etcd import EtcdClient
 from benchmarks.releases import LAST_RELEASE, is_in_clone
@@ -73,6 +74,7 @@ FIGURES = {
         "CAS in separate processes, 2 callers",
         "CAS, 1 caller",
     },
+    "distance": {f"round trip of 2 ms, {load.name}" for load in LOADS if has_go()},
     "memory-peers": {"a node with 500 keys of 256 B"},
     "snapshots": {
         "longest write, quiet, 1000 keys",
@@ -131,7 +133,7 @@ def test_each_benchmark_reports_its_figures(part, tmp_path):
     assert written["quick"] is True
     assert list(written["load_before"]) == [part]
     rows = {row["name"]: row for row in written["rows"]}
-    peers = "etcd", "ZooKeeper", "Redis", RELEASED  # are measured where they are found
+    peers = "etcd", "ZooKeeper", "Redis", RELEASED, OWN_CLIENT  # each is a row of its own
     own = {name for name in rows if not any(peer in name for peer in peers)}
     assert own == FIGURES[part]
     for row in rows.values():
