@@ -20,7 +20,7 @@ TIMER_SLACK_S: Final = 0.0002
 WEIGHT: Final = 0.125
 """Weight of each new sample in the moving average of the latency."""
 PERIOD_S: Final = 5.0
-"""`RecentMinimum` forgets a sample after one to two such periods."""
+"""`RecentMinimum` forgets a sample after one to two such periods with new samples."""
 
 
 class RecentMinimum:

@@ -452,7 +452,8 @@ class RaftEngine:
         if self._transfer.current is not None:
             self._transfer.poll(now)
         if self._reads.waiting:
-            self._reads.poll(now, self._elections.leader)
+            may_vote = self._membership.permissions.may_vote
+            self._reads.poll(now, self._elections.leader if may_vote else None)
         if self._receiver.incoming is not None and self._receiver.poll():
             shared.runtime.wake()
         if self._writing and shared.syncobj.behind and self._leadership.current is None:

@@ -46,7 +46,7 @@ class Timing:
     """Time after which the leader sends a new commit index in a separate message, if no append has
     carried it. Under load, the delay can double. The default is long enough for a busy client's
     next write to arrive, and too short for watchers to notice. If the round trip to the followers
-    is longer than this time, the leader announces the commit of an infrequent write at once.
+    and the time since the last append both exceed twice this time, the leader does not wait.
     """
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""

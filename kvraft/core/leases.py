@@ -254,6 +254,10 @@ class Leases:
     def next_deadline_ms(self) -> int | None:
         return self._due.first_deadline_ms()
 
+    def count_due(self, time_ms: int) -> int:
+        """Return the number of leases whose deadline is at or before a cluster time."""
+        return self._due.count_due(time_ms)
+
     def smallest_ttl_ms(self) -> int | None:
         smallest: int | None = self._ttls.peekitem(0)[0] if self._ttls else None
         if self._etcd_ttls:

@@ -833,6 +833,10 @@ class StateMachine:
                 first = each
         return first
 
+    def count_due_leases(self, time_ms: int) -> int:
+        """Return the number of leases that an entry with this timestamp would find expired."""
+        return self._leases.count_due(time_ms)
+
     def smallest_ttl_ms(self) -> int | None:
         return self._leases.smallest_ttl_ms()
 

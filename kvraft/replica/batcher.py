@@ -149,6 +149,7 @@ class InFlightEntry(NamedTuple):
     entry: Entry
     batch: list[_Waiting]
     proposed_at: float
+    costs: EntryCosts
     cost: int
 
 
@@ -169,7 +170,7 @@ class Batcher:
         consensus: Consensus,
         limits: ReplicaLimits,
         *,
-        costs: Callable[[], EntryCosts],
+        costs: Callable[[Sequence[EntryCosts]], EntryCosts],
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
         delay: CommitDelay,
@@ -291,7 +292,8 @@ class Batcher:
             is_backlog = congestion.behind or self.queue_bytes >= self._limits.batch_bytes
             if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
                 return
-            batch, cost = self._take(now)
+            costs = self._costs([each.costs for each in self._in_flight])
+            batch, cost = self._take(now, costs)
             if delay.is_active or queued >= self._limits.commit_delay_commands:
                 # A window's spacing already delays entries, so a commit delay would add nothing.
                 delay.proposed(now, queued - len(self._queue) if self._window.size == 1 else 0)
@@ -303,7 +305,7 @@ class Batcher:
                 if is_left or congestion.behind:
                     congestion.proposed(now, batch, more=is_left)
                 congestion.at = now
-                self._propose(stamp_ms, batch, cost, now)
+                self._propose(stamp_ms, batch, now, costs, cost)
 
     def may_propose(self) -> bool:
         """Return whether the uncommitted log entries leave room for another proposal.
@@ -333,7 +335,7 @@ class Batcher:
     def tick(self, now: float, stamp_ms: int) -> None:
         """Propose an empty entry to advance the cluster's clock, unless an entry is in flight."""
         if not self._in_flight:
-            self._propose(stamp_ms, [], 0, now)
+            self._propose(stamp_ms, [], now, self._costs(()), 0)
 
     def known(self, payload: bytes) -> InFlightEntry | None:
         """Return the in-flight entry with this payload, if this node proposed it."""
@@ -392,13 +394,12 @@ class Batcher:
             self.overloaded = failure
         return failure
 
-    def _take(self, now: float) -> tuple[list[_Waiting], int]:
+    def _take(self, now: float, costs: EntryCosts) -> tuple[list[_Waiting], int]:
         """Take the commands for one entry, and return their cost. No queue can starve the other.
 
         The first command of each queue always fits, even if it is as large as an entry.
         """
         limits, size, cost = self._limits, 0, 0
-        costs = self._costs()
         batch: list[_Waiting] = []
         shares = [(self._queue, 1)]
         if self._first:
@@ -424,7 +425,11 @@ class Batcher:
                     self._finish(waiting, late_unproposed())
         return batch, cost
 
-    def _propose(self, stamp_ms: int, batch: list[_Waiting], cost: int, now: float) -> None:
+    def _propose(
+        self, stamp_ms: int, batch: list[_Waiting], now: float, costs: EntryCosts, cost: int
+    ) -> None:
+        if self._window.size > 1:
+            cost += costs.expiries(stamp_ms)
         self.commands += len(batch)
         self.stamp_ms = stamp_ms
         nonce, self._nonce = self._nonce, None
@@ -436,7 +441,7 @@ class Batcher:
         payload = assemble_entry(
             stamp_ms, encoded, rebinds=rebinds(commands), unix_ms=entry.unix_ms
         )
-        flight = InFlightEntry(payload, entry, batch, now, cost)
+        flight = InFlightEntry(payload, entry, batch, now, costs, cost)
         self._in_flight.append(flight)
         self._window.on_started(now)
         self.entries += 1

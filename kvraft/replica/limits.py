@@ -28,9 +28,10 @@ class ReplicaLimits:
     """
     window_bytes: int = 2 << 20
     """Total size of the uncommitted log entries at which the leader stops widening its window."""
-    window_cost: int = 1_024
+    window_cost: int = 512
     """Total estimated cost of the uncommitted log entries at which the leader stops widening its
-    window. These entries can commit together, and applying them must not delay a heartbeat.
+    window. These entries can commit together, and applying them must take far less than an
+    election timeout. The cost includes the expiry of leases.
     """
     commit_delay_ms: int = 3
     """Maximum time for which the leader waits for more commands, if its queue has fewer than half
@@ -150,7 +151,7 @@ class ReplicaLimits:
     """Interval at which the leader checks whether all members support a newer version."""
     hash_wait_ms: int = 10_000
     """Time that `kvraft hash` waits for missing hashes, after the last report from one of those
-    nodes that it is still hashing.
+    nodes that it is still hashing. Releases before 0.5 send no such reports.
     """
     hash_requests: int = 64
     """Maximum number of concurrent `kvraft hash` requests on a node."""

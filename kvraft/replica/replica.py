@@ -311,7 +311,7 @@ class Replica:
         self._batcher = Batcher(
             consensus,
             limits,
-            costs=lambda: EntryCosts(self.machine, limits.wide_cost),
+            costs=lambda earlier: EntryCosts(self.machine, limits.wide_cost, earlier),
             may_gather=lambda command: will_queue(command, self.machine),
             wake=environment.wake,
             delay=CommitDelay(limits, environment.wake_in),

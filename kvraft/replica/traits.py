@@ -1,6 +1,6 @@
 """Properties of each command type for the leader: its cost, its use of space, and its priority."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, get_args
 
@@ -84,11 +84,15 @@ class EntryCosts:
     """Estimates the cost of applying each command of one log entry, where a put costs 1.
 
     `wide` is the cost of a command that can touch thousands of keys. The cost of an update depends
-    on the value's size, so the estimator also tracks values written earlier in the same entry.
+    on the value's size, so the estimator also tracks values written earlier in the same entry,
+    and in the `earlier` entries that are still in flight.
     """
 
-    def __init__(self, machine: StateMachine, wide: int) -> None:
+    def __init__(
+        self, machine: StateMachine, wide: int, earlier: Sequence["EntryCosts"] = ()
+    ) -> None:
         self._machine = machine
+        self._earlier = [each._given for each in earlier]  # noqa: SLF001 - the same class
         self._wide = wide
         self._given: dict[bytes, int] = {}
         self._caller: Caller | None = None  # of the latest command that had one
@@ -111,6 +115,11 @@ class EntryCosts:
             return condition + 1
         cost = TRAITS[command.__class__].cost
         return condition + (1 if cost is None else cost(self, command))
+
+    def expiries(self, stamp_ms: int) -> int:
+        """Return the cost of the lease expiries that an entry performs before its commands."""
+        most = self._machine.limits.expiries_per_entry
+        return self._wide * min(self._machine.count_due_leases(stamp_ms), most) // most
 
     def txn(self, command: Txn) -> int:
         """Return a transaction's cost. Both branches count, because either branch may run."""
@@ -182,7 +191,8 @@ class EntryCosts:
 
     def _value_bytes(self, key: bytes) -> int:
         found = self._machine.get(key)
-        return self._given.get(key, 0) + (0 if found is None else len(found.value))
+        sizes = [given.get(key, 0) for given in self._earlier]
+        return self._given.get(key, 0) + max([0 if found is None else len(found.value), *sizes])
 
 
 # -- Commands that add data

@@ -70,8 +70,3 @@ def write_at_once(process):
             process.engine.on_durable(process.wal.write(batch))
 
     process.writer.kick = kick
-
-
-def wake_in_time(process):
-    """Let pauses take their time, as on a real node; the simulator leaves them out."""
-    process.wake_in = lambda seconds: process._after(seconds, process.wake)

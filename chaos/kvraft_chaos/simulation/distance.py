@@ -29,7 +29,7 @@ class DistanceCampaign(Campaign):
     def _settings(self, drawn: Settings) -> Settings:
         chance = Chance(self._seed, DISTANCE)
         shortest = chance.pick(SHORTEST_DELAYS)
-        return replace(drawn, delay=(shortest, shortest * chance.pick(SPREADS)))
+        return replace(drawn, delay=(shortest, shortest * chance.pick(SPREADS)), has_pauses=True)
 
     def _clients(self) -> Clients:
         return Clients(self._world, self._seed, self._horizon)

@@ -93,6 +93,8 @@ class Settings:
     """Minimum and maximum latency of a link, in seconds."""
     tick_delay: float = 0.0
     """Maximum delay between an event and the loop iteration that handles it, in seconds."""
+    has_pauses: bool = False
+    """Whether a node's short pauses take time. Otherwise the node continues at once."""
     tick_jitter: float = 0.0
     """Maximum random delay that is added to the event loop's polling interval, as a fraction of
     that interval.
@@ -406,9 +408,11 @@ class Process:
         self._after(0.0, lambda: network.close(name, peer))
 
     def wake_in(self, seconds: float) -> None:
-        """Request an event loop iteration without delay, because simulated work takes no time."""
-        del seconds
-        self.wake()
+        """Request an event loop iteration, after the delay if the run simulates pauses."""
+        if self._settings.has_pauses:
+            self._after(seconds, self.wake)
+        else:
+            self.wake()
 
     def event(self, text: str, *, warning: bool = False) -> None:
         """Log a message, and report a violation if the node claims corruption on a healthy disk."""

@@ -25,7 +25,9 @@ from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 app = Commands()
 
 HASH_TIMEOUT_S = 1_200.0
-"""Each attempt gets half of this time. A node responds earlier once no member is hashing."""
+"""Each attempt gets half of this time, which is the most that a node allows. The node responds
+as soon as no member is hashing.
+"""
 
 
 @app.client_command("hash", "kvraft hash")
@@ -34,7 +36,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 
     Warns about endpoints of another cluster. With --data-dir, prints the hash that a stopped node
     would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a node did
-    not respond. By default, the command waits up to 10 minutes while nodes are still hashing.
+    not respond. By default, the command waits for as long as nodes are still hashing.
     """
     if data_dir is not None:
         result = _stored_hash(data_dir)

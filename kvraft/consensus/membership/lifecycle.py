@@ -163,7 +163,7 @@ class Membership:
             return False
         if disks:
             # It is safe to count a rejoining peer as soon as its new disk ID is registered, because
-            # the peer sends no votes or acks until it has finished rejoining.
+            # the peer sends no votes, acks or read index requests until it has rejoined.
             boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
             known = disks.get(peer, 0)
             return boot_id == hello.boot_id and (

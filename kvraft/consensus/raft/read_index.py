@@ -109,7 +109,10 @@ class Reads:
             self._queued = [one for one in self._queued if one.done is not None]
 
     def poll(self, now: float, leader: str | None) -> None:
-        """Start confirming the queued read barriers, and fail the barriers that have timed out."""
+        """Start confirming the queued read barriers, and fail the barriers that have timed out.
+
+        A request counts as an ack, so `leader` must be None while this node may not vote.
+        """
         self.waiting = bool(self._queued or self._attempts or self._applying)
         self._expire(now)
         attempts = self._attempts

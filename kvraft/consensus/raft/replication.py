@@ -101,14 +101,17 @@ class AppendReceiver:
         self._membership = membership
         self._leader = ""
         self._matched = (0, 0)  # (term, index): our log matches that term's leader up to this index
+        self._announced = (0, 0)  # (term, index): the highest commit index of that term's leader
         self._commit = 0  # the leader's commit index, but at most our last matching log index
 
     # -- commit
     def note_commit(self, peer: str, term: int, commit: int) -> None:
         """Adopt the leader's commit index, up to the index where our log is known to match."""
         self._leader = peer
-        if self._matched[0] == term:
-            self._commit = max(self._commit, min(commit, self._matched[1]))
+        # A commit notice can overtake the append that it is about, and is not repeated.
+        self._announced = max(self._announced, (term, commit))
+        if self._matched[0] == term == self._announced[0]:
+            self._commit = max(self._commit, min(self._announced[1], self._matched[1]))
         if self._commit > self._shared.journal.commit:
             self.follow(peer, term)
 
@@ -636,7 +639,7 @@ class CommitNotices:
         """Schedule sending the commit index to the followers, because it has advanced."""
         self.newest = self._shared.syncobj.commit
         now, pause_s = self._shared.runtime.now(), self._shared.timing.tell_commit_ms / 1000
-        if self._shared.round_trip_s > pause_s and now - self._replication.sent_at > 2 * pause_s:
+        if min(self._shared.round_trip_s, now - self._replication.sent_at) > 2 * pause_s:
             self._replication.send_commit(self.newest)
             return
         self._notify_at = now + pause_s

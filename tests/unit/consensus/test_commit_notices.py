@@ -4,7 +4,7 @@ from collections import Counter
 from itertools import pairwise
 
 import pytest
-from engines import hear, status, wake_in_time, write, write_at_once
+from engines import hear, status, write, write_at_once
 
 from kvraft.consensus import messages
 from kvraft.consensus.engine import APPLY_BACKLOG, APPLY_PAUSE_S
@@ -159,11 +159,10 @@ def test_a_fast_disk_reports_within_the_same_call(world):
 @pytest.mark.parametrize("reads", [False, True])
 def test_a_follower_applies_after_a_pause_unless_a_read_waits(monkeypatch, reads):
     """The leader needs the processors now; a poll, every 20 ms, may come in between."""
-    with World(settings=Settings(delay=(DELAY, DELAY))) as world:
+    with World(settings=Settings(delay=(DELAY, DELAY), has_pauses=True)) as world:
         world.boot("A")
         follower, pauses = process(world, "B"), []
         write_at_once(follower)
-        wake_in_time(follower)
         apply, acknowledged = follower.ledger.apply, []
 
         def applied(index, payload):
@@ -190,11 +189,11 @@ def test_a_follower_applies_after_a_pause_unless_a_read_waits(monkeypatch, reads
 
 @pytest.mark.parametrize("tick_ms", [20, 90])
 def test_a_follower_without_waiters_applies_a_stream_of_writes_in_batches(monkeypatch, tick_ms):
-    with World(settings=Settings(timing=Timing(tick_ms=tick_ms), delay=(DELAY, DELAY))) as world:
+    settings = Settings(timing=Timing(tick_ms=tick_ms), delay=(DELAY, DELAY), has_pauses=True)
+    with World(settings=settings) as world:
         world.boot("A")
         for name in world.names:
             write_at_once(process(world, name))
-            wake_in_time(process(world, name))
         follower, batches = process(world, "B"), Counter()
         follower.ledger.has_waiters = False
         apply = follower.ledger.apply

@@ -3,11 +3,12 @@
 from contextlib import contextmanager
 
 import pytest
-from engines import engine_of, status, wake_in_time, write
+from engines import ask, engine_of, status, tell, write
 
+from kvraft.consensus.interface import Failure
+from kvraft.consensus.messages import Heartbeat
 from kvraft.window import MIN_SPACING_S
 from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import process
 from kvraft_chaos.simulation.world import World
 
 ONE_WAY_S = 0.025
@@ -17,11 +18,9 @@ STEP_S = 0.001
 
 @contextmanager
 def distant(size=3):
-    with World(size, settings=Settings(delay=(ONE_WAY_S, ONE_WAY_S))) as world:
+    with World(size, settings=Settings(delay=(ONE_WAY_S, ONE_WAY_S), has_pauses=True)) as world:
         world.boot("A")
         world.run(0.5)
-        for name in world.names:
-            wake_in_time(process(world, name))
         yield world
         assert world.violations == []
 
@@ -46,6 +45,51 @@ def test_concurrent_reads_do_not_wait_for_each_other(size, name, round_trips):
 
     assert min(latencies) > round_trips * ROUND_TRIP_S - STEP_S
     assert max(latencies) < round_trips * ROUND_TRIP_S * 1.2
+
+
+@pytest.mark.parametrize("name", "AB")
+def test_a_timer_starts_the_barrier_of_a_read_that_closely_follows_another(name):
+    with distant() as world:
+        read_steadily(world, name, 100)
+        for pause_s in (
+            0.3,
+            0.307,
+            0.311,
+            0.313,
+        ):  # at different phases of the periodic timer
+            world.run(pause_s)
+            world.read(name)
+            world.run(STEP_S)
+            second = world.read(name)
+            world.run(ROUND_TRIP_S * 1.1)
+            assert second.acknowledged
+
+
+def test_a_suspended_follower_does_not_confirm_its_own_read():
+    with distant() as world:
+        outcomes = []
+
+        def read_and_suspend(engine):
+            engine.read_barrier(outcomes.append)
+            engine._membership.set_disputed(is_disputed=True)
+
+        ask(world, "B", read_and_suspend)
+        world.until(lambda: outcomes)
+
+        assert outcomes == [Failure.NO_QUORUM]
+
+
+def test_a_commit_notice_that_overtakes_its_append_is_not_lost():
+    with distant() as world:
+        index, term = status(world, "A").last_index + 1, world["A"].term
+        world.network.links["A", "B"].delay = (0.2, 0.2)
+        outcome = world.write("A")
+        world.until(lambda: outcome.acknowledged)
+        tell(world, "A", "B", Heartbeat(term, 0, 0, index))
+        assert status(world, "B").commit_index < index
+        while status(world, "B").last_index < index:
+            world.run(STEP_S)
+        assert status(world, "B").commit_index == index
 
 
 def test_the_rate_of_read_barriers_is_bounded():

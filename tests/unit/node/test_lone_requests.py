@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from engines import wake_in_time, write_at_once
+from engines import write_at_once
 
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.node import Settings
@@ -40,11 +40,10 @@ class Meter:
 @pytest.fixture(scope="module")
 def iterations():
     """Return the least that each request has needed: others met a heartbeat or a timer."""
-    with World(settings=Settings(replica=True, delay=(DELAY, DELAY))) as world:
+    with World(settings=Settings(has_pauses=True, replica=True, delay=(DELAY, DELAY))) as world:
         world.boot("A")
         for name in world.names:
             write_at_once(world[name].process)
-            wake_in_time(world[name].process)
         world.front.add_client("client")
         grpc = Grpc(world.scheduler, world.front, world.nodes)
         process = ShippedProcess("client", grpc, Chance(1, "client"))

@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import DeleteRange, Outcome, Put
+from kvraft.core.commands import Action, ActionKind, DeleteRange, LeaseGrant, Outcome, Put, Update
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.window import MAX_SIZE
 
@@ -48,6 +48,33 @@ def test_the_entries_in_flight_are_bounded(rig, latency_s, command, entries):
     learn(rig, latency_s)
     offer(rig, command)
     assert len(rig.consensus.proposed) == entries
+
+
+def test_the_window_stays_narrow_while_many_leases_expire(rig):
+    for _ in range(5):
+        for _ in range(200):
+            rig.submit(LeaseGrant(5_000))
+        rig.tick()
+        rig.consensus.commit()
+    learn(rig, 0.051)
+    rig.submit(Put(b"k", b"v"))
+    for _ in range(10):  # the leases fall due while an entry is in flight
+        rig.tick(0.4)
+    offer(rig, Put(b"k", b"v"))
+
+    assert rig.replica.machine.lease_count == 1_000
+    assert len(rig.consensus.proposed) == 3
+
+
+def test_the_cost_of_an_update_counts_the_value_in_an_earlier_entry(rig):
+    learn(rig, 0.051)
+    rig.submit(Put(b"json", b'{"a": "%s"}' % (b"x" * 500_000)))
+    rig.tick()
+    for _ in range(100):
+        rig.submit(Update(b"json", (Action(ActionKind.JSON_SET, b"1", "/b"),)))
+    rig.tick(0.005)
+
+    assert max(len(entry.commands) for entry in rig.consensus.entries()) <= 2
 
 
 def test_a_deposed_leader_tells_proposed_commands_from_queued_ones(rig):
