@@ -28,7 +28,7 @@ from kvraft.core.commands import (
     Member,
 )
 from kvraft.core.deduplication import split_sequence
-from kvraft.core.history import NO_FLOOR
+from kvraft.core.history import NO_FLOOR, Origin
 from kvraft.core.keyspace import K, Table, TableView, V
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
@@ -193,6 +193,12 @@ def _history_head(count: int, floor: int, *, has_origins: bool) -> bytes:
     return section(Section.HISTORY, I64.pack(count) + I64.pack(floor), HISTORY_WITH_FLOOR)
 
 
+def _encode_origin(origin: Origin) -> bytes:
+    user, unix_ms = origin
+    name = user.encode()
+    return ORIGIN.pack(unix_ms, len(name)) + name
+
+
 # -- The frozen state
 # Equal states have identical encodings on every node, whether built from the log or a snapshot.
 
@@ -340,24 +346,24 @@ class FrozenState:
 
     def _history_pieces(self) -> Iterator[bytes]:
         yield _history_head(len(self._events), self._floor, has_origins=self._has_origins)
+        pack, pack_before = EVENT.pack, BEFORE.pack
+        encode_origin = _encode_origin if self._has_origins else lambda _: b""
         for chunk, offsets in self._events.pieces():
             parts: list[bytes] = []
             size = 0
-            origins = map(chunk.origin, offsets) if self._has_origins else None
-            for revision, time_ms, cause, key, before in chunk.replaced(offsets):
-                if origins is not None:
-                    user, unix_ms = next(origins)
-                    name = user.encode()
-                    parts += (ORIGIN.pack(unix_ms, len(name)), name)
-                    size += ORIGIN.size + len(name)
+            origins = chunk.encoded_origins(offsets, encode_origin)
+            for (revision, time_ms, cause, key, before), origin in zip(
+                chunk.replaced(offsets), origins, strict=True
+            ):
                 if before is None:
-                    parts += (EVENT.pack(revision, time_ms, cause, len(key), ABSENT), key)
+                    event = origin + pack(revision, time_ms, cause, len(key), ABSENT) + key
                 else:
                     value, created, modified, version, lease_id = before
-                    head = EVENT.pack(revision, time_ms, cause, len(key), len(value))
-                    parts += (head, BEFORE.pack(created, modified, version, lease_id), key, value)
-                    size += BEFORE.size + len(value)
-                size += EVENT.size + len(key)
+                    head = pack(revision, time_ms, cause, len(key), len(value))
+                    numbers = pack_before(created, modified, version, lease_id)
+                    event = b"".join((origin, head, numbers, key, value))
+                parts.append(event)
+                size += len(event)
                 if size >= SNAPSHOT_BLOCK_BYTES:
                     yield b"".join(parts)
                     parts.clear()

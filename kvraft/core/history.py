@@ -4,8 +4,8 @@ from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from itertools import accumulate, chain, groupby, islice
-from operator import attrgetter, is_not, itemgetter
+from itertools import accumulate, chain, compress, groupby, islice, repeat
+from operator import attrgetter, is_not, itemgetter, ne, sub
 from typing import NamedTuple
 
 from kvraft.core.keyspace import Record
@@ -54,6 +54,10 @@ EventFields = tuple[bytes, Record | None, Record | None, Cause]
 """An `Event`, or its fields in a plain tuple, which is cheaper to create."""
 RevisionFields = tuple[int, int, str, int]
 """The fields of a `Revision`, without its events."""
+Origin = tuple[str, int]
+"""The user and the wall-clock time of an event."""
+StoredEvent = tuple[int, int, Origin, int, bytes, Record | None]
+"""An event as a snapshot has it: its revision, time, origin, cause, key and previous record."""
 
 
 def event_bytes(key: bytes, record: Record | None, before: Record | None, version: int) -> int:
@@ -136,12 +140,47 @@ class Chunk:
         self.revisions.extend(array("q", (revision.revision,)) * len(keys))
         self.times.extend(array("q", (revision.time_ms,)) * len(keys))
         self._begin_origin(revision.user, revision.unix_ms)
+        self.counts.extend(array("q", (count,)) * len(keys))
+        return self._extend_changes(keys, records, befores, causes, total)
+
+    def load(
+        self,
+        events: Sequence[StoredEvent],
+        record_of: Callable[[bytes], Record | None],
+        last: tuple[int, int],
+        total: int,
+    ) -> int:
+        """Append events from a snapshot after `total` bytes, and return their memory use.
+
+        `last` is the revision of the previous event, and the number of revisions up to it.
+        """
+        revisions, times, origins, causes, keys, befores = zip(*events, strict=True)
+        self.revisions.extend(array("q", revisions))
+        self.times.extend(array("q", times))
+        is_new = map(ne, origins, (self._origins[-1], *origins))
+        for start, origin in compress(enumerate(origins, len(self.keys)), is_new):
+            self._origins.append(origin)
+            self._origin_starts.append(start)
+        self._user, self._unix_ms = self._origins[-1]
+        revision, count = last
+        counts = accumulate(map(ne, revisions, (revision, *revisions)), initial=count)
+        self.counts.extend(islice(counts, 1, None))
+        return self._extend_changes(keys, map(record_of, keys), befores, causes, total)
+
+    def _extend_changes(
+        self,
+        keys: Sequence[bytes],
+        records: Iterable[Record | None],
+        befores: Sequence[Record | None],
+        causes: Sequence[int],
+        total: int,
+    ) -> int:
         self.causes += bytes(causes)
         self.keys += keys
         self.befores += befores
         self.records += records
-        sizes = [EVENT_BYTES + len(key) + (len(old[0]) if old else 0) for key, _, old, _ in events]
-        self.counts.extend(array("q", (count,)) * len(keys))
+        pairs = zip(keys, befores, strict=True)
+        sizes = [EVENT_BYTES + len(key) + (len(old[0]) if old else 0) for key, old in pairs]
         self.totals.extend(islice(accumulate(sizes, initial=total), 1, None))
         size = self.totals[-1] - total
         self.size_bytes += size
@@ -152,9 +191,17 @@ class Chunk:
         self._origins.append(origin)
         self._origin_starts.append(len(self.keys))
 
-    def origin(self, offset: int) -> tuple[str, int]:
+    def origin(self, offset: int) -> Origin:
         """Return the user and the wall-clock time of an event."""
         return self._origins[bisect_right(self._origin_starts, offset) - 1]
+
+    def encoded_origins(self, offsets: range, encode: Callable[[Origin], bytes]) -> Iterator[bytes]:
+        """Return the origin of each event. Consecutive events share one call of `encode`."""
+        starts = self._origin_starts
+        low, high = bisect_right(starts, offsets.start), bisect_left(starts, offsets.stop)
+        bounds = [offsets.start, *starts[low:high], offsets.stop]
+        origins, lengths = self._origins[low - 1 : max(low, high)], map(sub, bounds[1:], bounds)
+        return chain.from_iterable(map(repeat, map(encode, origins), lengths))
 
     def event(self, offset: int) -> Event:
         return Event(
@@ -329,7 +376,6 @@ class History:
         if unix_ms or user:
             self.attributed = number
         if count == 1:
-            # Checked here, not in `Chunk.append`, which also gets incomplete events from snapshots.
             _, record, before, _ = event = events[0]
             assert record is not before, "no event: absent before and after"
             fields = (number, time_ms, user, unix_ms)
@@ -369,24 +415,33 @@ class History:
         self._dropped_count, self._dropped_bytes = self._count, self._total
         self.compacted_revision, self.is_short = revision, True
 
-    def load(self, revision: RevisionFields, event: EventFields) -> tuple[Chunk, int]:
-        """Append one event of a revision from a snapshot, and return its chunk and offset."""
-        number, _, user, unix_ms = revision
-        if unix_ms or user:
-            self.attributed = number
-        if not self._chunks or self._chunks[-1].revisions[-1] != number:
-            self._count += 1
+    def load(
+        self, events: Sequence[StoredEvent], record_of: Callable[[bytes], Record | None]
+    ) -> tuple[Chunk, int]:
+        """Append events from a snapshot, and return their chunk and the first one's offset.
+
+        Each event's new record is its key's current record, until `replace_record` corrects it.
+        """
+        last = self._chunks[-1].revisions[-1] if self._chunks else 0, self._count
         chunk = self._open_chunk()
-        offset = self._end - chunk.first
-        self._total += chunk.append(revision, event, self._count, self._total)
-        self._new_value_bytes += _value_bytes(event[1])
-        self._end += 1
+        offset = len(chunk)
+        self._total += chunk.load(events, record_of, last, self._total)
+        self._count, self._end = chunk.counts[-1], self._end + len(events)
+        attributed = (revision for revision, _, origin, *_ in reversed(events) if any(origin))
+        self.attributed = next(attributed, self.attributed)
         return chunk, offset
 
-    def replace_record(self, chunk: Chunk, offset: int, record: Record | None) -> None:
-        """Correct the new record of a loaded event, which only the key's next event reveals."""
-        self._new_value_bytes += _value_bytes(record) - _value_bytes(chunk.records[offset])
+    def replace_record(self, position: int, record: Record | None) -> tuple[Chunk, int]:
+        """Correct the new record of a loaded event, and return the event's chunk and offset."""
+        chunk = self._chunks[self._index_of(position)]
+        offset = position - chunk.first
+        self._new_value_bytes += _value_bytes(record)
         chunk.records[offset] = record
+        return chunk, offset
+
+    def finish_loading(self, current_bytes: int) -> None:
+        """Count the size of the current values that the loaded events have written."""
+        self._new_value_bytes += current_bytes
 
     def _open_chunk(self) -> Chunk:
         chunks = self._chunks

@@ -225,6 +225,12 @@ class Keyspace(Table[bytes, Record]):
             self.size_bytes += len(record[0]) - len(old[0])
         self._records[key] = record
 
+    def load(self, keys: list[bytes], records: list[Record], size_bytes: int) -> None:
+        """Add new keys from a snapshot faster than `put` does. The table must have no view."""
+        self._records.update(zip(keys, records, strict=True))
+        self._keys.update(keys)
+        self.size_bytes += size_bytes
+
     def remove(self, key: bytes) -> Record:
         record = super().remove(key)
         self.size_bytes -= len(key) + len(record[0])

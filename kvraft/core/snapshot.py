@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator
 from dataclasses import replace
 from struct import Struct
+from typing import Protocol
 
 from kvraft.core.access import Access
 from kvraft.core.access_snapshot import (
@@ -59,7 +60,7 @@ from kvraft.core.frozen import (
     Section,
     state_hash,
 )
-from kvraft.core.history import NO_FLOOR, Cause, Chunk, History
+from kvraft.core.history import NO_FLOOR, Cause, Chunk, History, StoredEvent
 from kvraft.core.keyspace import Keyspace, Owners, Record, lease_of
 from kvraft.core.layouts import (
     I64,
@@ -71,7 +72,13 @@ from kvraft.core.layouts import (
     UnknownCommandError,
 )
 from kvraft.core.leases import Leases
-from kvraft.core.limits import ENCODED_VALUE_BYTES, OF_ALL_VERSIONS, REVISION_LEAP, ApplyLimits
+from kvraft.core.limits import (
+    ENCODED_VALUE_BYTES,
+    HISTORY_EXTEND_EVENTS,
+    OF_ALL_VERSIONS,
+    REVISION_LEAP,
+    ApplyLimits,
+)
 from kvraft.core.locks import (
     EndedLockRequests,
     EndedRecord,
@@ -92,8 +99,7 @@ from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSIO
 # about the same, so the work is proportional to the input size.
 
 
-_CAUSES = {cause.value: cause for cause in Cause}
-"""A lookup in this table is much faster than a call of the enum."""
+_CAUSES = frozenset(cause.value for cause in Cause)
 
 
 class LoadedLeases:
@@ -192,6 +198,65 @@ class LoadedDeduplication:
         unpack_outcome(revision, packed)
 
 
+class LoadedRows(Protocol):
+    """A section with up to millions of items, which are decoded without a generator for each."""
+
+    left: int
+    """Number of items that are still to be loaded."""
+
+    def load(self, data: bytes, at: int) -> tuple[int, int]:
+        """Load some whole items from an offset. Return the offset of the next item, and the least
+        size that `data` must have for the next call to make progress.
+        """
+        ...
+
+
+class LoadedKeys:
+    """Loads the keys from a snapshot, after the leases have been loaded."""
+
+    def __init__(self, counters: Counters, leases: LoadedLeases, count: int) -> None:
+        self.keyspace, self.left = Keyspace(), count
+        self.recent = self.recent_bytes = 0
+        """The keys modified after the compacted revision: their number, and their values' size."""
+        self._counters, self._leases = counters, leases
+        self._last: bytes | None = None
+
+    def load(self, data: bytes, at: int) -> tuple[int, int]:
+        revision, compacted = self._counters.revision, self._counters.compacted_revision
+        unpack, head_size, size = KEY.unpack_from, KEY.size, len(data)
+        keys: list[bytes] = []
+        records: list[Record] = []
+        last, first = self._last, at
+        for _ in range(self.left):
+            if (end := (start := at + head_size)) > size:
+                break
+            key_size, value_size, created, modified, version, lease_id = unpack(data, at)
+            if value_size > ENCODED_VALUE_BYTES:
+                raise CodecError(f"corrupt snapshot: a value of {value_size} bytes is too large")
+            if (end := (middle := start + key_size) + value_size) > size:
+                break
+            key = data[start:middle]
+            if last is not None and key <= last:
+                raise CodecError(f"corrupt snapshot: key {key!r} is out of order (after {last!r})")
+            if not (0 < created <= modified <= revision and version > 0):
+                raise CodecError(
+                    f"corrupt snapshot: key {key!r} has an invalid revision or version"
+                )
+            if lease_id:
+                self._leases.attach(lease_id, key)
+            if created == modified:
+                modified = created  # share one int object, as most keys are written only once
+            if modified > compacted:
+                self.recent += 1
+                self.recent_bytes += value_size
+            keys.append(key)
+            records.append((data[middle:end], created, modified, version, lease_id))
+            last, at = key, end
+        self.keyspace.load(keys, records, at - first - head_size * len(keys))
+        self._last, self.left = last, self.left - len(keys)
+        return at, end
+
+
 class LoadedHistory:
     """Loads the history of changes from a snapshot, after the keys have been loaded.
 
@@ -200,82 +265,138 @@ class LoadedHistory:
     with the key's current state.
     """
 
-    def __init__(self, counters: Counters, keyspace: Keyspace, recent: int) -> None:
-        """`recent` is the number of keys that were modified after the compacted revision."""
+    def __init__(self, counters: Counters, keys: LoadedKeys) -> None:
         self.history = History(counters.compacted_revision)
-        self._counters = counters
-        self._keyspace = keyspace
-        self._recent = recent
-        self._open = 0  # number of keys whose latest event does not match the current record
-        self._reached = 0  # number of keys whose latest event agrees with their current state
+        self.left, self.has_origins = 0, False
+        self._counters, self._keys = counters, keys
         self._last = (counters.compacted_revision, 0)
         self._users: dict[bytes, str] = {}  # events share one string for each user
-        self._user, self._unix_ms = "", 0
-        self._latest: dict[bytes, tuple[Chunk, int]] = {}  # location of each key's latest event
-
-    def load_origin(self, unix_ms: int, name: bytes) -> None:
-        """Set the wall-clock time and the user of the next event."""
-        if name not in self._users:
-            self._users[name] = Reader(name, "event").text(len(name))
-        self._user, self._unix_ms = self._users[name], unix_ms
-
-    def load(
-        self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
-    ) -> None:
-        if cause not in _CAUSES:
-            raise CodecError(f"corrupt snapshot: an event has the unknown cause {cause}")
-        self._check_time(revision, time_ms)
-        live = self._keyspace.get(key)
-        latest = self._latest.get(key)
-        if latest is None:
-            fits = before is None or before[2] <= self._counters.compacted_revision
-        else:
-            chunk, offset = latest
-            last, replaced = chunk.revisions[offset], chunk.befores[offset]
-            fits = revision > last and _leads_to(last, replaced, before)
-            self._count(last, replaced, live, -1)
-            self.history.replace_record(chunk, offset, before)
-            key = chunk.keys[offset]  # reuse the key object to save memory
-        if not fits:
-            raise CodecError(
-                f"corrupt snapshot: inconsistent event for {key!r} at revision {revision}"
-            )
-        self._count(revision, before, live, 1)
-        self._latest[key] = self.history.load(
-            (revision, time_ms, self._user, self._unix_ms), (key, live, before, _CAUSES[cause])
-        )
+        self._reached = 0  # number of keys whose current record an event has written
+        self._newest: set[bytes] = set()  # those of these keys that the last revision has written
+        self._newest_revision = 0
+        self._open: dict[bytes, int] = {}  # position of the latest event of each other key
+        self._unmatched = 0  # number of those events that are not the deletion of an absent key
 
     def load_floor(self, floor: int) -> None:
         if not 0 <= floor <= self._counters.revision:
             raise CodecError(f"corrupt snapshot: the compaction floor {floor} is out of range")
         self.history.floor = floor
 
+    def load(self, data: bytes, at: int) -> tuple[int, int]:
+        events: list[StoredEvent] = []
+        at, end = self._decode(data, at, events)
+        if events:
+            self.left -= len(events)
+            self._link(*self.history.load(events, self._keys.keyspace.get))
+        return at, end
+
     def finish(self) -> None:
         """Raise CodecError if the events are inconsistent with the current keys."""
-        if self._open or self._reached != self._recent:
+        missing = self._keys.recent - self._reached
+        if self._unmatched or missing:
             raise CodecError(
-                f"corrupt snapshot: {self._open} keys differ from their last history event, and "
-                f"{self._recent - self._reached} recently modified keys have no matching event"
+                f"corrupt snapshot: {self._unmatched} keys differ from their last history event, "
+                f"and {missing} recently modified keys have no matching event"
             )
+        self.history.finish_loading(self._keys.recent_bytes)
 
-    def _count(self, revision: int, before: Record | None, live: Record | None, by: int) -> None:
-        if not _leads_to(revision, before, live):
-            self._open += by
-        elif live is not None:
-            self._reached += by
-
-    def _check_time(self, revision: int, time_ms: int) -> None:
+    def _decode(  # noqa: C901, PLR0912 - a call for each field would double the time
+        self, data: bytes, at: int, events: list[StoredEvent]
+    ) -> tuple[int, int]:
+        """Decode the next events into a list. The result is that of `load`."""
+        unpack, head_size, size = EVENT.unpack_from, EVENT.size, len(data)
+        origin, encoded_origin, has_origins = ("", 0), None, self.has_origins
         last_revision, last_ms = self._last
-        same = revision == last_revision and time_ms == last_ms and len(self.history)
-        later = last_revision < revision <= self._counters.revision
-        if not same and not (later and last_ms <= time_ms <= self._counters.cluster_time_ms):
+        for _ in range(min(self.left, HISTORY_EXTEND_EVENTS)):
+            start = at
+            if has_origins:
+                if (end := at + ORIGIN.size) > size or (end := end + data[end - 1]) > size:
+                    break
+                if (encoded := data[at:end]) != encoded_origin:
+                    origin, encoded_origin = self._origin(encoded), encoded
+                start = end
+            if (end := start + head_size) > size:
+                break
+            revision, time_ms, cause, key_size, value_size = unpack(data, start)
+            before: Record | None = None
+            if value_size == ABSENT:
+                if (end := (start := end) + key_size) > size:
+                    break
+                key = data[start:end]
+            else:
+                if value_size < 0:
+                    raise _invalid_old_value(revision)
+                _check_size(key_size + value_size)
+                middle = (start := end + BEFORE.size) + key_size
+                if (end := middle + value_size) > size:
+                    break
+                created, modified, version, lease_id = BEFORE.unpack_from(data, start - BEFORE.size)
+                if not (0 < created <= modified < revision and version > 0 and lease_id >= 0):
+                    raise _invalid_old_value(revision)
+                key = data[start:middle]
+                before = (data[middle:end], created, modified, version, lease_id)
+            if cause not in _CAUSES:
+                raise CodecError(f"corrupt snapshot: an event has the unknown cause {cause}")
+            if revision != last_revision or time_ms != last_ms or not (events or self.history):
+                self._begin_revision(revision, time_ms)
+                last_revision, last_ms = revision, time_ms
+            events.append((revision, time_ms, origin, cause, key, before))
+            at = end
+        return at, end
+
+    def _origin(self, encoded: bytes) -> tuple[str, int]:
+        name = encoded[ORIGIN.size :]
+        if name not in self._users:
+            self._users[name] = Reader(name, "event").text(len(name))
+        return self._users[name], ORIGIN.unpack_from(encoded)[0]
+
+    def _begin_revision(self, revision: int, time_ms: int) -> None:
+        (last_revision, last_ms), counters = self._last, self._counters
+        is_later = last_revision < revision <= counters.revision
+        if not (is_later and last_ms <= time_ms <= counters.cluster_time_ms):
             raise CodecError(f"corrupt snapshot: the event at revision {revision} is out of order")
         self._last = (revision, time_ms)
+
+    def _link(self, chunk: Chunk, first: int) -> None:
+        """Connect each new event of a chunk to its key's previous event.
+
+        The event that wrote a key's current record is forgotten at once, because it must be the
+        key's last. A later event of that key would remain unmatched.
+        """
+        compacted, opened, newest = self._counters.compacted_revision, self._open, self._newest
+        columns = (chunk.revisions, chunk.keys, chunk.befores, chunk.records)
+        events = zip(*[column[first:] for column in columns], strict=True)
+        for offset, (revision, key, before, live) in enumerate(events, first):
+            if revision != self._newest_revision:
+                self._newest_revision = revision
+                newest.clear()
+            if (position := opened.pop(key, None)) is None:
+                fits = (before is None or before[2] <= compacted) and key not in newest
+            else:
+                earlier, at = self.history.replace_record(position, before)
+                last, replaced = earlier.revisions[at], earlier.befores[at]
+                fits = revision > last and _leads_to(last, replaced, before)
+                self._unmatched -= live is not None or replaced is None
+                key = chunk.keys[offset] = earlier.keys[at]  # noqa: PLW2901 - shared to save memory
+            if not fits:
+                raise CodecError(
+                    f"corrupt snapshot: inconsistent event for {key!r} at revision {revision}"
+                )
+            if live is not None and live[2] == revision:
+                self._reached += 1
+                newest.add(key)
+            else:
+                self._unmatched += live is not None or before is None
+                opened[key] = chunk.first + offset
 
 
 def _leads_to(revision: int, before: Record | None, after: Record | None) -> bool:
     """Return whether an event at `revision` could have changed `before` into `after`."""
     return before is not None if after is None else after[2] == revision
+
+
+def _invalid_old_value(revision: int) -> CodecError:
+    return CodecError(f"corrupt snapshot: invalid old value in the history at revision {revision}")
 
 
 # -- Lock requests
@@ -452,10 +573,13 @@ class StateLoader:
         members, configuration = _members((yield from self._section(Section.MEMBERS)))
         limits = _limits((yield from self._section(Section.LIMITS)))
         leases = yield from self._leases(counters)
-        keyspace, recent = yield from self._keys(counters, leases)
+        keys = LoadedKeys(counters, leases, len((yield from self._count(Section.KEYS, I64))))
+        yield from self._rows(keys)
+        leases.finish()
+        keyspace = keys.keyspace
         deduplication = yield from self._deduplication(counters)
         invariants = yield from self._invariants()
-        history = yield from self._history(LoadedHistory(counters, keyspace, recent))
+        history = yield from self._history(LoadedHistory(counters, keys))
         locks = yield from self._lock_requests(LoadedLockRequests(counters, leases.leases))
         guards = yield from self._guards()
         access = yield from self._access(version)
@@ -535,34 +659,11 @@ class StateLoader:
             leases.load(*LEASE.unpack((yield from self._take(LEASE.size))))
         return leases
 
-    def _keys(
-        self, counters: Counters, leases: LoadedLeases
-    ) -> Generator[int, None, tuple[Keyspace, int]]:
-        keyspace = Keyspace()
-        recent = 0
-        last: bytes | None = None
-        for _ in (yield from self._count(Section.KEYS, I64)):
-            sizes = yield from self._take(KEY.size)
-            key_size, value_size, created, modified, version, lease_id = KEY.unpack(sizes)
-            if value_size > ENCODED_VALUE_BYTES:
-                raise CodecError(f"corrupt snapshot: a value of {value_size} bytes is too large")
-            both = yield from self._take(key_size + value_size)
-            key = both[:key_size]
-            if last is not None and key <= last:
-                raise CodecError(f"corrupt snapshot: key {key!r} is out of order (after {last!r})")
-            if not (0 < created <= modified <= counters.revision and version > 0):
-                raise CodecError(
-                    f"corrupt snapshot: key {key!r} has an invalid revision or version"
-                )
-            if lease_id:
-                leases.attach(lease_id, key)
-            if created == modified:
-                modified = created  # share one int object, as most keys are written only once
-            keyspace.put(key, (both[key_size:], created, modified, version, lease_id))
-            recent += modified > counters.compacted_revision
-            last = key
-        leases.finish()
-        return keyspace, recent
+    def _rows(self, rows: LoadedRows) -> Generator[int, None, None]:
+        while rows.left:
+            self._offset, end = rows.load(self._data, self._offset)
+            if end > len(self._data):
+                yield end - self._offset
 
     def _deduplication(self, counters: Counters) -> Generator[int, None, Deduplication]:
         loaded = LoadedDeduplication(counters)
@@ -607,27 +708,8 @@ class StateLoader:
             floor = section.number(I64)
             if not has_origins or floor != NO_FLOOR:
                 loaded.load_floor(floor)
-        for _ in _items(section, count):
-            if has_origins:
-                unix_ms, size = ORIGIN.unpack((yield from self._take(ORIGIN.size)))
-                loaded.load_origin(unix_ms, (yield from self._take(size)) if size else b"")
-            head = yield from self._take(EVENT.size)
-            revision, time_ms, cause, key_size, size = EVENT.unpack(head)
-            before: Record | None = None
-            if size == ABSENT:
-                key = yield from self._take(key_size)
-            else:
-                raw = yield from self._take(BEFORE.size)
-                created, modified, version, lease_id = BEFORE.unpack(raw)
-                possible = 0 < created <= modified < revision and version > 0 and lease_id >= 0
-                if size < 0 or not possible:
-                    raise CodecError(
-                        f"corrupt snapshot: invalid old value in the history at revision {revision}"
-                    )
-                both = yield from self._bounded(key_size + size)
-                key = both[:key_size]
-                before = (both[key_size:], created, modified, version, lease_id)
-            loaded.load(revision, time_ms, cause, key, before)
+        loaded.left, loaded.has_origins = len(_items(section, count)), has_origins
+        yield from self._rows(loaded)
         loaded.finish()
         return loaded.history
 
@@ -715,9 +797,13 @@ class StateLoader:
         return Reader((yield from self._bounded(size)), subject)
 
     def _bounded(self, size: int) -> Generator[int, None, bytes]:
-        if not 0 <= size <= ENCODED_VALUE_BYTES:
-            raise CodecError(f"corrupt snapshot: an item of {size} bytes is too large")
+        _check_size(size)
         return (yield from self._take(size))
+
+
+def _check_size(size: int) -> None:
+    if not 0 <= size <= ENCODED_VALUE_BYTES:
+        raise CodecError(f"corrupt snapshot: an item of {size} bytes is too large")
 
 
 def revision_of(head: bytes) -> int:

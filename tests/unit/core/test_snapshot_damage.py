@@ -26,7 +26,7 @@ from core_states import apply, asked, bootstrapped, encoding, full, loaded
 from kvraft.core.commands import KeyRequestId, Put, SessionOpen, SessionRequestId, SetInvariant
 from kvraft.core.frozen import BEFORE, EVENT, KEY, MAGIC, Section
 from kvraft.core.history import History
-from kvraft.core.keyspace import Table
+from kvraft.core.keyspace import Keyspace, Table
 from kvraft.core.layouts import CodecError
 from kvraft.core.snapshot import StateLoader
 
@@ -162,6 +162,8 @@ NEW = key(b"a", created=4, modified=5, version=2)
         ([NEW], [event(4, b"a")], "1 keys differ"),
         ([NEW], [event(5, b"a", (4, 4, 1, 0))], "inconsistent event for b'a' at revision 5"),
         ([], [event(5, b"a")], "1 keys differ"),
+        ([NEW, key(b"b", modified=5)], [event(5, b"a")] * 2, "inconsistent event for b'a'"),
+        ([key(b"a", modified=4)], [event(4, b"a"), event(5, b"a", OLD)], "1 keys differ"),
         ([], [event(4, b"a"), event(5, b"a")], "inconsistent event .* at revision 5"),
         ([], [event(4, b"a", OLD), event(5, b"a", OLD)], "inconsistent event .* at revision 5"),
         ([NEW], [event(5, b"a"), event(5, b"a", OLD)], "inconsistent event .* at revision 5"),
@@ -221,8 +223,9 @@ def test_loading_a_piece_takes_time_in_proportion_to_its_size(monkeypatch):
         )
         apply(machine, asked(Put(b"%d" % (number % 40), b"v"), identity))
     whole, kept = encoding(machine), []
-    for owner, name in ((Table, "put"), (History, "load")):
-        monkeypatch.setattr(owner, name, counted(getattr(owner, name), kept))
+    monkeypatch.setattr(Table, "put", counted(Table.put, kept, lambda _: 1))
+    for owner in (Keyspace, History):
+        monkeypatch.setattr(owner, "load", counted(owner.load, kept, len))
     loader, most = StateLoader(), 0
     for start in range(0, len(whole), 200):
         before = len(kept)
@@ -234,9 +237,9 @@ def test_loading_a_piece_takes_time_in_proportion_to_its_size(monkeypatch):
     assert most <= 200 // EVENT.size + 1
 
 
-def counted(plain, calls):
-    def method(*arguments):
-        calls.append(plain)
-        return plain(*arguments)
+def counted(plain, calls, count_of):
+    def method(self, items, *arguments):
+        calls.extend([plain] * count_of(items))
+        return plain(self, items, *arguments)
 
     return method

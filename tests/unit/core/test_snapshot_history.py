@@ -1,0 +1,43 @@
+"""A long history is loaded in batches, and is afterwards the same as the one that was saved."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+from core_states import encoding, loaded, upgraded
+
+from kvraft.core.commands import Entry
+from kvraft.core.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.limits import HISTORY_CHUNK_EVENTS
+
+REVISIONS = 600
+
+
+def with_long_history(version):
+    """Return a machine with two chunks of events, in which keys are rewritten and deleted."""
+    machine, random = upgraded(version), Random(1)
+    for number in range(REVISIONS):
+        keys = [b"%d" % each for each in random.sample(range(3_000), random.choice((1, 2, 50)))]
+        writes = [
+            EtcdDelete(key) if random.random() < 0.2 else EtcdPut(key, bytes(random.randrange(9)))
+            for key in keys
+        ]
+        unix_ms = number // 3 if number < REVISIONS - 5 else 0
+        machine.apply(machine.index + 1, Entry(number, (EtcdTxn((), tuple(writes)),), unix_ms))
+    assert machine.amounts().events > HISTORY_CHUNK_EVENTS
+    return machine
+
+
+@pytest.mark.parametrize(("version", "piece"), [(5, 1 << 30), (6, 61), (6, 1 << 16)])
+def test_a_loaded_history_has_the_same_events_and_is_trimmed_alike(version, piece):
+    saved = with_long_history(version)
+    twin = loaded(encoding(saved), piece)
+
+    assert twin.history_after(1, REVISIONS) == saved.history_after(1, REVISIONS)
+    assert twin.amounts() == saved.amounts()
+    for machine in (saved, twin):
+        machine.limits = replace(machine.limits, history_revisions=100, history_ms=1)
+        machine.apply(machine.index + 1, Entry(REVISIONS, ()))
+    assert saved.compacted_revision > 1
+    assert encoding(twin) == encoding(saved)
+    assert encoding(loaded(encoding(twin))) == encoding(saved)
