@@ -105,7 +105,7 @@ from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.retries import Retries
 from kvraft.replica.serving import LOCKED, Serving
-from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
+from kvraft.replica.snapshots import Hashes, SnapshotJob, Snapshotter, StateLoading
 from kvraft.replica.space import Admission, contents_bytes
 from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
@@ -329,9 +329,9 @@ class Replica:
         self._hashes = Hashes(consensus, limits, self.name)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
         self._large = large = LargeCommands(scheduler, consensus, self.watches)
-        self._snapshotting = Job(
+        self._snapshotting = SnapshotJob(
             scheduler,
-            Priority.BACKGROUND,
+            self._snapshotter,
             lambda: not large.is_applying and self._snapshotter.step(self.machine, should_yield),
         )
         self._hashing = Job(scheduler, Priority.BACKGROUND, lambda: self._hashes.step(should_yield))

@@ -13,12 +13,13 @@ from kvraft.replica.forwarding import HashReport, StillHashing, encode
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
+from kvraft.scheduler import Priority, Scheduler
 
 # -- Taking snapshots
 #
 # A snapshot is read from a copy-on-write view of the state, so it needs neither a full copy nor a
-# fork. The event loop encodes the view in time slices of one millisecond, and another thread writes
-# and fsyncs the file.
+# fork. The event loop encodes the view in time slices of 1 or 2 ms, and another thread writes and
+# fsyncs the file.
 
 
 SnapshotDone = Callable[[int | RequestFailure], None]
@@ -47,6 +48,11 @@ class Snapshotter:
         """Whether no snapshot is in progress, due or requested."""
         self.taken = 0
         self.longest_slice_ms = 0.0
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a backup or a repair waits for the snapshot in progress or for the next one."""
+        return any(asker.waits for asker in (*self._serving, *self._asked))
 
     def on_applied(self, payload_bytes: int) -> None:
         """Count an applied entry's size towards the threshold for the next snapshot."""
@@ -154,6 +160,47 @@ class Snapshotter:
                 asker.finish(current)
 
         sink.commit(done)
+
+
+AWAITED_PAUSE_S = 0.001
+"""Pause between the slices of a snapshot that a backup waits for. In the pause, a write passes
+through several loop iterations, and the threads that write the log and the snapshot get the GIL.
+"""
+
+
+class SnapshotJob:
+    """Runs the slices of snapshots as background work, or as bulk work while a backup waits.
+
+    Background work gets at most a third of the time, even on an idle node. Bulk work with the pause
+    gets two thirds.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, snapshotter: Snapshotter, work: Callable[[], bool]
+    ) -> None:
+        """`work` runs for one slice, and returns whether more work is ready."""
+        self._scheduler, self._snapshotter, self._work = scheduler, snapshotter, work
+        self._is_pending = False
+
+    def wake(self) -> None:
+        """Run the work soon, and again until it is done."""
+        if not self._is_pending:
+            self._queue()
+
+    def _queue(self) -> None:
+        self._is_pending = True
+        priority = Priority.BULK if self._snapshotter.is_awaited else Priority.BACKGROUND
+        self._scheduler.soon(priority, self._run)
+
+    def _run(self) -> None:
+        self._is_pending = False
+        if not self._work() or self._is_pending:
+            return
+        if self._snapshotter.is_awaited:
+            self._is_pending = True
+            self._scheduler.call_later(AWAITED_PAUSE_S, self._queue)
+        else:
+            self._queue()
 
 
 # -- State hashes, compared between nodes
@@ -328,12 +375,9 @@ def _told(request: _Request) -> list[StateHash]:
 # -- Loading a snapshot in slices, so that the node keeps answering heartbeats
 
 
-SLICE_BYTES = 16 << 10
-"""Snapshot bytes decoded per event loop iteration while loading. This takes 1 to 2 ms."""
-
-READ_BYTES = 256 << 10
-"""Snapshot bytes read at once. The file's blocks of 64 KiB are always read and verified whole, so
-reading only one slice would verify each block four times.
+SLICE_BYTES = 64 << 10
+"""Snapshot bytes decoded per event loop iteration while loading, which is one block of the file.
+This takes 0.5 ms for keys with 256-byte values, 3 ms for small events, and 10 ms for leases.
 """
 
 ROOM_BYTES = 1 << 20
@@ -350,7 +394,6 @@ class StateLoading:
         self._make_room = make_room
         self._loader = StateLoader()
         self._offset = 0
-        self._unfed = memoryview(b"")
         self._machine: StateMachine | None = None
 
     def step(self) -> bool:
@@ -358,9 +401,7 @@ class StateLoading:
         if self._machine is None:
             if self._offset % ROOM_BYTES == 0:
                 self._make_room()
-            unfed = self._unfed or memoryview(self._source.read(self._offset, READ_BYTES))
-            data, self._unfed = bytes(unfed[:SLICE_BYTES]), unfed[SLICE_BYTES:]
-            if data:
+            if data := self._source.read(self._offset, SLICE_BYTES):
                 self._loader.feed(data)
                 self._offset += len(data)
                 return False

@@ -92,7 +92,7 @@ class Backups:
 
 
 class _Backup:
-    """Reads a snapshot file in chunks on a worker thread, and closes it after the last read."""
+    """Reads a snapshot file on a worker thread, one chunk ahead of the chunk that is being sent."""
 
     def __init__(self, reader: BackupReader, part_bytes: int) -> None:
         self._reader = reader
@@ -106,17 +106,23 @@ class _Backup:
         reader, offset = self._reader, 0
         response.index, response.revision = reader.index, reader.revision
         response.total_bytes = reader.total_bytes
+        self._read_ahead(offset)
         while offset < reader.total_bytes:
-            response.chunk = await self._read(offset)
-            if not response.chunk:
+            response.chunk = chunk = await self._next_chunk()
+            if not chunk:
                 raise _unreadable(f"the file is truncated at byte {offset} of {reader.total_bytes}")
-            offset += len(response.chunk)
+            offset += len(chunk)
+            if offset < reader.total_bytes:
+                self._read_ahead(offset)
             yield response
             response = cluster_pb2.SnapshotResponse()
 
-    async def _read(self, offset: int) -> bytes:
+    def _read_ahead(self, offset: int) -> None:
         loop = asyncio.get_running_loop()
         self._reading = loop.run_in_executor(None, self._reader.read, offset, self._part_bytes)
+
+    async def _next_chunk(self) -> bytes:
+        assert self._reading is not None
         try:
             return await asyncio.shield(self._reading)  # a thread cannot be cancelled
         except OSError as error:
@@ -124,8 +130,10 @@ class _Backup:
 
     def close(self) -> None:
         """Close the file once the worker thread has finished any read in progress."""
-        if self._reading is None or self._reading.done():
+        if self._reading is None:
             self._reader.close()
+        elif self._reading.done():
+            self._close_behind(self._reading)
         else:
             self._reading.add_done_callback(self._close_behind)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 
 import grpc
@@ -10,8 +10,10 @@ import pytest
 from grpc_wire import Frontend, Wire, failing, failure_of
 from scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
+from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
+from kvraft.api.native.backups import _Backup
 from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import Services
 from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
@@ -273,6 +275,25 @@ async def test_a_cancelled_backup_is_closed_after_its_reading_thread(wire: Wire)
     backup.go_on.set()
     assert await asyncio.to_thread(backup.was_closed.wait, 20)
     assert not backup.closed_while_reading
+
+
+async def test_the_next_part_of_a_backup_is_read_while_one_is_sent() -> None:
+    read_ahead = threading.Event()
+
+    class Watched(BytesBackup):
+        def read(self, offset: int, size: int) -> bytes:
+            if offset:
+                read_ahead.set()
+                raise OSError(5, "Input/output error")
+            return super().read(offset, size)
+
+    backup = _Backup(Watched(b"ab", 1, 1), 1)
+    async with aclosing(backup.parts(cluster_pb2.SnapshotResponse())) as parts:
+        assert (await anext(parts)).chunk == b"a"
+        assert await asyncio.to_thread(read_ahead.wait, 20)
+        with pytest.raises(CallError, match="Input/output error"):
+            await anext(parts)
+    backup.close()
 
 
 class TestBounds:
