@@ -129,6 +129,11 @@ class Flow:
     """Size of a snapshot chunk; the follower acknowledges each chunk."""
     snapshot_window: int = 4
     """Maximum number of unacknowledged snapshot chunks per follower."""
+    snapshot_backlog_bytes: int = 0
+    """Bytes of a received snapshot that may wait for the disk before the follower delays its ack,
+    but at least one window. A delayed ack waits for a timer tick, in which a fast disk writes more
+    than a window.
+    """
     load_bytes: int = 2 << 20
     """The lowest speed, in bytes per second, at which a follower is assumed to load a snapshot."""
     apply_batch: int = 256

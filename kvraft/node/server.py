@@ -404,7 +404,10 @@ class Server:
             runtime=driver,
             application=application,
             timing=self._timing,
-            flow=Flow(log_tail_bytes=log_tail_bytes(memory_limit)),
+            flow=Flow(
+                log_tail_bytes=log_tail_bytes(memory_limit),
+                snapshot_backlog_bytes=limits_within(memory_limit).snapshot_backlog_bytes,
+            ),
         )
 
     def _build_transport(self) -> PeerTransport:

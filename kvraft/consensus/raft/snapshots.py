@@ -290,7 +290,7 @@ class SnapshotReceiver:
     def _acknowledge(self, incoming: _Incoming) -> None:
         """Acknowledge received chunks. If the disk is behind, delay the ack to slow the leader."""
         flow = self._shared.flow
-        room = flow.snapshot_window * flow.snapshot_chunk_bytes
+        room = max(flow.snapshot_window * flow.snapshot_chunk_bytes, flow.snapshot_backlog_bytes)
         if incoming.owes_ack and incoming.sink.backlog_bytes() <= room:
             incoming.owes_ack = False
             ack = SnapshotAck(
