@@ -1,0 +1,170 @@
+"""Three nodes of kvraft or etcd for `large_store`, which controls both through etcd's API."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import grpc
+
+from benchmarks import private_cluster
+from benchmarks.peers.etcd import EtcdCluster
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
+from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
+
+NODES = range(private_cluster.NODES)
+QUOTA_MIB = 2048
+"""etcd's default quota. With it, kvraft's history keeps the events of a million new keys."""
+CALL_S, LIMIT_S, POLL_S = 30.0, 300.0, 0.05
+READ_S = 1.0
+"""Timeout of the read that probes a node. etcd can lose a read that arrives while it starts."""
+
+
+def connect(endpoint: str) -> grpc.Channel:
+    """Open a channel that has a connection of its own, and therefore no earlier backoff."""
+    options = (("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1))
+    return grpc.insecure_channel(endpoint, options)
+
+
+class Cluster(ABC):
+    """The processes of a store. A node is named by its position in `endpoints`."""
+
+    def __init__(self, endpoints: list[str], directory: Path, etcdctl: str) -> None:
+        self.endpoints, self.directory, self._etcdctl = endpoints, directory, etcdctl
+
+    @abstractmethod
+    def pid(self, node: int) -> int:
+        """Return the process ID of a running node."""
+
+    @abstractmethod
+    def kill(self, node: int) -> None:
+        """Send SIGKILL to a node, and wait until it has exited."""
+
+    @abstractmethod
+    def start(self, node: int) -> None:
+        """Start a killed node, without waiting until it is ready."""
+
+    @abstractmethod
+    def erase(self, node: int) -> None:
+        """Delete a killed node's data, so that its next start copies the data from the leader."""
+
+    def status(self, node: int) -> maintenance_pb2.StatusResponse:
+        """Return a node's status."""
+        with connect(self.endpoints[node]) as channel:
+            stub = maintenance_pb2_grpc.MaintenanceStub(channel)
+            found: maintenance_pb2.StatusResponse
+            found = stub.Status(maintenance_pb2.StatusRequest(), timeout=CALL_S)
+            return found
+
+    def leader(self) -> int:
+        """Return the leader's position."""
+        for node in NODES:
+            if (status := self.status(node)).leader == status.header.member_id:
+                return node
+        raise ClusterError("the cluster has no leader")
+
+    def wait_until_serving(self, node: int) -> None:
+        """Wait until a node serves a linearizable read, for which it must have caught up."""
+        end = time.monotonic() + LIMIT_S
+        while time.monotonic() < end:
+            with connect(self.endpoints[node]) as channel, suppress(grpc.RpcError):
+                kv_pb2_grpc.KVStub(channel).Range(kv_pb2.RangeRequest(key=b"x"), timeout=READ_S)
+                return
+            time.sleep(POLL_S)
+        raise ClusterError(f"{self.endpoints[node]} served no read within {LIMIT_S:.0f} s")
+
+    def etcdctl(self, node: int, *words: str) -> None:
+        """Run etcdctl against a node. Raises ClusterError if it fails."""
+        options = ["--endpoints", self.endpoints[node], f"--command-timeout={LIMIT_S:.0f}s"]
+        command = [self._etcdctl, *options, *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise ClusterError(f"etcdctl {' '.join(words)} failed: {done.stderr.strip()}")
+
+
+class _Kvraft(Cluster):
+    def __init__(self, cluster: LocalCluster, etcdctl: str) -> None:
+        super().__init__([node.endpoint for node in cluster.nodes], cluster.directory, etcdctl)
+        self._cluster = cluster
+
+    def pid(self, node: int) -> int:
+        return private_cluster.pid_of(self._cluster.nodes[node])
+
+    def kill(self, node: int) -> None:
+        private_cluster.kill(self._cluster.nodes[node])
+        private_cluster.bury(self._cluster.nodes[node])
+
+    def start(self, node: int) -> None:
+        own = self._cluster.nodes[node]
+        rejoin = () if own.data.exists() else (own.name,)
+        local_cluster.start(self._cluster, ["--state-mib", str(QUOTA_MIB)], rejoin)
+
+    def erase(self, node: int) -> None:
+        shutil.rmtree(self._cluster.nodes[node].data)
+
+
+class _Etcd(Cluster):
+    def __init__(self, cluster: EtcdCluster, directory: Path, etcdctl: str) -> None:
+        super().__init__(cluster.endpoints, directory, etcdctl)
+        self._cluster = cluster
+        self._member_ids: dict[int, int] = {}
+
+    def pid(self, node: int) -> int:
+        return self._cluster.pid(node)
+
+    def kill(self, node: int) -> None:
+        self._member_ids[node] = self.status(node).header.member_id
+        self._cluster.kill(node)
+
+    def start(self, node: int) -> None:
+        os.environ["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
+        try:
+            self._cluster.start(node)
+        finally:
+            del os.environ["ETCD_INITIAL_CLUSTER_STATE"]
+
+    def erase(self, node: int) -> None:
+        """Also replace the member, because etcd does not accept a member that has lost its data."""
+        name, other = f"e{node}", (node + 1) % len(NODES)
+        host, _, port = self.endpoints[node].rpartition(":")
+        shutil.rmtree(self.directory / name)
+        self._change_members(other, "remove", f"{self._member_ids[node]:x}")
+        self._change_members(other, "add", name, "--peer-urls", f"http://{host}:{int(port) + 1}")
+
+    def _change_members(self, node: int, *words: str) -> None:
+        """etcd rejects a change until its members have been connected for five seconds."""
+        end = time.monotonic() + CALL_S
+        while time.monotonic() < end:
+            with suppress(ClusterError):
+                self.etcdctl(node, "member", *words)
+                return
+            time.sleep(READ_S)
+        self.etcdctl(node, "member", *words)
+
+
+@contextmanager
+def kvraft_cluster(etcdctl: str) -> Iterator[Cluster]:
+    """Start kvraft; stop it and delete its data on exit."""
+    with private_cluster.private_cluster() as cluster:
+        private_cluster.start(cluster, ["--state-mib", str(QUOTA_MIB)])
+        yield _Kvraft(cluster, etcdctl)
+
+
+@contextmanager
+def etcd_cluster(binary: str, etcdctl: str) -> Iterator[Cluster]:
+    """Start etcd; stop it and delete its data on exit."""
+    with tempfile.TemporaryDirectory(prefix="etcd-bench-") as directory:
+        servers = EtcdCluster(binary, Path(directory))
+        try:
+            for node in NODES:
+                servers.start(node)
+            yield _Etcd(servers, Path(directory), etcdctl)
+        finally:
+            for node in list(servers.processes):
+                servers.kill(node)
