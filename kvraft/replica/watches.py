@@ -777,8 +777,8 @@ class WatchHub:
             self._buffer(revision)
         # A watch that ends now must know of the buffered events, or it would resume after them.
         self._review_rights(past)
-        if past.compacted_revision > self._marked_behind:
-            self._marked_behind = (past.compacted_revision + past.revision) // 2
+        if (compacted := max(past.compacted_revision, past.etcd_floor)) > self._marked_behind:
+            self._marked_behind = (compacted + past.revision) // 2
             self._near_compaction.replace(self._wanting_progress)
         if self._news:
             self._alarm.wake()

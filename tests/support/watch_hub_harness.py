@@ -33,6 +33,7 @@ class FakePast:
         self.access = Access()
         self.revision = 1
         self.compacted_revision = 1
+        self.etcd_floor = 0
         self.everything: list[Revision] = []
         self.scanned: list[int] = []
         self._history = History()

@@ -282,6 +282,18 @@ async def test_only_a_begun_watch_that_asks_gets_periodic_progress(etcd):
         assert (response.watch_id, response.header.revision, response.events) == (2, revision, [])
 
 
+async def test_a_compaction_tells_an_idle_watch_where_it_can_resume(etcd):
+    """Kubernetes' caches of quiet resources would otherwise list again after each failover."""
+    stream = Stream(etcd)
+    await stream.create(key=b"quiet")
+    await stream.create(key=b"quiet", progress_notify=True)
+    for _ in range(3):
+        older, revision = await put(etcd, b"busy"), await put(etcd, b"busy")
+        await apply(etcd, Compact(older))
+        response = await asyncio.wait_for(stream.read(), 10)
+        assert (response.watch_id, response.header.revision, response.events) == (1, revision, [])
+
+
 @pytest.mark.parametrize("limits", [ServiceLimits(reply_bytes=100_000)])
 @pytest.mark.parametrize("is_past", [False, True])
 async def test_a_large_revision_is_split_only_on_request(etcd, is_past):
