@@ -91,6 +91,9 @@ class Cluster:
 
         return until(sole_leader, LIMIT_S)[0]
 
+    def pid(self, node: int) -> int:
+        return self._processes[node].pid
+
     def option(self, node: int, name: str) -> str:
         """Return the value of a flag that the node gets in the form `--NAME=VALUE`."""
         flags = dict(word.split("=", 1) for word in self._commands[node] if "=" in word)

@@ -11,12 +11,41 @@ from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
 
 import trustme
-from compat.clusters import LIMIT_S, addresses
+from compat import manual
+from compat.clusters import LIMIT_S, Access, Cluster, addresses, issue_certificates, tls_options
 from compat.tools import environment
 from waiting import until
 
 LOST_CONNECTION = re.compile(r"error reading from server|connection (reset|refused)|broken pipe")
 """The API server reports these errors if a node of the store is killed during a call to it."""
+STORE_FAILURE = re.compile(
+    r".*(?:compact failed(?!: rpc error: code = Unavailable)|PrevKv=nil"
+    r"|etcdserver: (?:permission denied|user name is empty)"
+    r"|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
+)
+"""A compaction that is in flight on a killed node fails with Unavailable, as it does on etcd."""
+
+
+def api_server_access(folder: Path, *, is_etcd: bool) -> Access:
+    """The API server's certificate names a user with only the rights that Kubernetes needs."""
+    compacts = "root" if is_etcd else "operator"
+    commands = [
+        "user add kube-apiserver --no-password",
+        "role add registry",
+        "role grant-permission registry --prefix readwrite /registry/",
+        "role grant-permission registry readwrite compact_rev_key",
+        *(f"user grant-role kube-apiserver {role}" for role in ("registry", compacts)),
+    ]
+    return Access(commands, issue_certificates(folder, "root", "kube-apiserver"))
+
+
+def store_flags(store: Cluster, access: Access) -> list[str]:
+    """Return the flags that connect the API server to the store, as the manual shows them."""
+    _program, servers = manual.example("docs/etcd.md", "sh", store.endpoints).split()
+    if not store.is_closed:
+        return [servers]
+    names = "--etcd-cafile --etcd-certfile --etcd-keyfile"
+    return [*tls_options(access.tls, "kube-apiserver", names), servers.replace("http", "https")]
 
 
 class ControlPlane:
@@ -98,9 +127,9 @@ class ControlPlane:
 
     def create_all(self, path: str, items: Iterable[object]) -> None:
         """Create objects over one connection, because a handshake costs more than a creation."""
-        with self._connection() as server:
+        with self.connection() as server:
             for item in items:
-                response = self._request(server, "POST", path, item)
+                response = self.request(server, "POST", path, item)
                 text = response.read()
                 assert response.status == 201, text
 
@@ -132,18 +161,18 @@ class ControlPlane:
 
     @contextmanager
     def _response(self, method: str, path: str, body: object = None) -> Iterator[HTTPResponse]:
-        with self._connection() as server:
-            yield self._request(server, method, path, body)
+        with self.connection() as server:
+            yield self.request(server, method, path, body)
 
-    def _connection(self) -> closing[HTTPSConnection]:
+    def connection(self) -> closing[HTTPSConnection]:
         for program, process in self._processes.items():
             assert process.poll() is None, self.log(program)[-3000:]
         return closing(HTTPSConnection(self._address, context=self._tls, timeout=LIMIT_S))
 
-    def _request(
-        self, server: HTTPSConnection, method: str, path: str, body: object
+    def request(
+        self, server: HTTPSConnection, method: str, path: str, body: object, accept: str = "*/*"
     ) -> HTTPResponse:
         kind = "merge-patch+json" if method == "PATCH" else "json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": f"application/{kind}"}
-        server.request(method, path, body and json.dumps(body), headers)
+        server.request(method, path, body and json.dumps(body), headers | {"Accept": accept})
         return server.getresponse()

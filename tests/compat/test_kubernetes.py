@@ -5,16 +5,20 @@ The cluster has no nodes, so its pods stay pending.
 
 import json
 import os
-import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from urllib.parse import quote
 
 import pytest
-from compat import manual, tools
-from compat.clusters import LIMIT_S, Access, issue_certificates, tls_options
-from compat.kubernetes_control_plane import ControlPlane
+from compat import tools
+from compat.clusters import LIMIT_S
+from compat.kubernetes_control_plane import (
+    STORE_FAILURE,
+    ControlPlane,
+    api_server_access,
+    store_flags,
+)
 from waiting import until
 
 NAMESPACES = "/api/v1/namespaces"
@@ -22,12 +26,6 @@ PODS, MAPS, EVENTS = (f"{NAMESPACES}/shop/{each}" for each in ("pods", "configma
 DEPLOYMENTS = "/apis/apps/v1/namespaces/shop/deployments"
 ORDERS = "/apis/shop.test/v1/namespaces/shop/orders"
 REPLICAS = 100
-STORE_FAILURE = re.compile(
-    r".*(?:compact failed(?!: rpc error: code = Unavailable)|PrevKv=nil"
-    r"|etcdserver: (?:permission denied|user name is empty)"
-    r"|code = (?:Unimplemented|Unknown|Internal|ResourceExhausted)).*"
-)
-"""A compaction that is in flight on a killed node fails with Unavailable, as it does on etcd."""
 
 
 def item(name, **fields):
@@ -140,28 +138,13 @@ def programs(request):
 
 @pytest.fixture
 def access(tmp_path_factory):
-    """The API server's certificate names a user with only the rights that Kubernetes needs."""
-    compacts = "root" if os.environ.get("KVRAFT_TEST_STORE") == "etcd" else "operator"
-    commands = [
-        "user add kube-apiserver --no-password",
-        "role add registry",
-        "role grant-permission registry --prefix readwrite /registry/",
-        "role grant-permission registry readwrite compact_rev_key",
-        *(f"user grant-role kube-apiserver {role}" for role in ("registry", compacts)),
-    ]
-    folder = tmp_path_factory.mktemp("certificates")
-    return Access(commands, issue_certificates(folder, "root", "kube-apiserver"))
+    is_etcd = os.environ.get("KVRAFT_TEST_STORE") == "etcd"
+    return api_server_access(tmp_path_factory.mktemp("certificates"), is_etcd=is_etcd)
 
 
 @pytest.fixture
 def plane(programs, store, access, tmp_path):
-    scheme, flags = "http", []
-    if store.is_closed:
-        names = "--etcd-cafile --etcd-certfile --etcd-keyfile"
-        scheme, flags = "https", tls_options(access.tls, "kube-apiserver", names)
-    _program, servers = manual.example("docs/etcd.md", "sh", store.endpoints).split()
-    flags.append(servers.replace("http", scheme))
-    with closing(ControlPlane(programs, tmp_path, flags)) as started:
+    with closing(ControlPlane(programs, tmp_path, store_flags(store, access))) as started:
         yield started
 
 

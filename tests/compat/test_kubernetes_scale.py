@@ -1,0 +1,190 @@
+"""Kubernetes' API server carries a large cluster, while the store's leader is killed.
+
+Both stores have TLS and access control, and their figures are printed. Only kvraft must also
+answer every request that is not in flight on a killed node, and must never cause a second list.
+CONTRIBUTING.md lists the variables that set the size and the duration.
+"""
+
+import os
+import re
+import shlex
+import sys
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+from compat import kubernetes_load as load
+from compat import manual, tools
+from compat.clusters import LIMIT_S, Cluster, Kill, in_background, leaders_killed, tls_options
+from compat.kubernetes_control_plane import (
+    LOST_CONNECTION,
+    STORE_FAILURE,
+    ControlPlane,
+    api_server_access,
+    store_flags,
+)
+from compat.kubernetes_load import Informer, Update
+from doc_examples import blocks
+from waiting import until
+
+from benchmarks.process import memory_mib
+from benchmarks.processor_time import process_s
+
+NODES = int(os.environ.get("KVRAFT_TEST_KUBE_NODES", "1000"))
+PODS = int(os.environ.get("KVRAFT_TEST_KUBE_PODS", "20000"))
+POD_UPDATES = float(os.environ.get("KVRAFT_TEST_KUBE_UPDATES", "50"))
+DURATION_S = float(os.environ.get("KVRAFT_TEST_KUBE_S", "1200"))
+KILL_EVERY_S = float(os.environ.get("KVRAFT_TEST_KUBE_KILL_S", "120"))
+COMPACTION_S = float(os.environ.get("KVRAFT_TEST_KUBE_COMPACTION_S", "300"))
+"""The default is that of Kubernetes."""
+NOTICE_S = 1.0
+"""The API server may still send calls to a killed node until it notices the closed connection."""
+OPTIONS = {"kvraft": [], "etcd": ["--watch-progress-notify-interval=5s"]}
+"""etcd gets the option that kubeadm gives it."""
+LISTS = {
+    "by the API server's caches": "apiserver_watch_cache_initializations_total",
+    "by informers": 'apiserver_request_total{.*resource="(?:pods|nodes|leases)".*verb="LIST"',
+}
+"""The informers include the API server's own, with which it authorizes nodes."""
+
+
+class MeteredCluster:
+    """A cluster that keeps the processor time and the peak memory of the nodes that it kills."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._nodes = cluster, range(len(cluster.endpoints))
+        self.leader, self.restart = cluster.leader, cluster.restart
+        self.wait_until_ready = cluster.wait_until_ready
+        self._ended_s, self._peak_mib = -self._running_s(), 0.0
+
+    def kill(self, node: int) -> None:
+        self._ended_s += process_s(self._cluster.pid(node))
+        self._peak_mib = max(self._peak_mib, memory_mib(self._cluster.pid(node), "VmHWM"))
+        self._cluster.kill(node)
+
+    def report(self, seconds: float) -> str:
+        per_minute = (self._ended_s + self._running_s()) / seconds * 60
+        now, peaks = (self._memory_mib(field) for field in ("VmRSS", "VmHWM"))
+        return (
+            f"processor time of all nodes: {per_minute:.1f} s per minute\n"
+            f"resident memory of a node: {min(now):.0f} to {max(now):.0f} MiB at the end, "
+            f"at most {max(self._peak_mib, *peaks):.0f} MiB"
+        )
+
+    def _running_s(self) -> float:
+        return sum(process_s(self._cluster.pid(node)) for node in self._nodes)
+
+    def _memory_mib(self, field: str) -> list[float]:
+        return [memory_mib(self._cluster.pid(node), field) for node in self._nodes]
+
+
+def size_the_history_as_in_the_manual(cluster, access):
+    examples = blocks((manual.ROOT / "docs/nodes.md").read_text(), "sh")
+    (command,) = [each for each in examples if "history_bytes" in each]
+    options = [f"--endpoints={cluster.endpoints[0]}", f"--timeout={LIMIT_S}"]
+    options += tls_options(access.tls, "root", "--ca --cert --key")
+    tools.run(sys.executable, "-m", *shlex.split(command), *options)
+
+
+@pytest.fixture(params=["kvraft", "etcd"])
+def name(request):
+    return request.param
+
+
+@pytest.fixture
+def access(name, tmp_path_factory):
+    return api_server_access(tmp_path_factory.mktemp("certificates"), is_etcd=name == "etcd")
+
+
+@pytest.fixture
+def store(name, start_cluster, access, etcdctl):
+    cluster = start_cluster(name, options=OPTIONS[name], tls=access.tls)
+    access.close(cluster, etcdctl)
+    if name == "kvraft":
+        size_the_history_as_in_the_manual(cluster, access)
+    return cluster
+
+
+@pytest.fixture
+def plane(store, access, tmp_path):
+    with closing(ControlPlane(tools.kubernetes(), tmp_path, store_flags(store, access))) as plane:
+        flags = ("--authorization-mode=Node,RBAC", f"--etcd-compaction-interval={COMPACTION_S}s")
+        plane.start_server(*flags)
+        yield plane
+
+
+def was_in_flight(update: Update, kills: list[Kill]) -> bool:
+    is_at_a_kill = any(
+        update.began_at - NOTICE_S <= kill.killed_at <= update.ended_at for kill in kills
+    )
+    return is_at_a_kill and bool(LOST_CONNECTION.search(update.error))
+
+
+def latencies(updates: list[Update]) -> str:
+    took = sorted(1000 * (each.ended_at - each.began_at) for each in updates)
+    median, p99 = took[len(took) // 2], took[len(took) * 99 // 100]
+    return f"median {median:.0f} ms, p99 {p99:.0f} ms, longest {took[-1]:.0f} ms"
+
+
+def run_the_load(plane, cluster, informers):
+    """Return the updates of each resource, and the kills, once the informers have caught up."""
+    loads = {
+        load.LEASES: (load.renewal, NODES, NODES / load.RENEWAL_S),
+        load.PODS: (load.pod_change, PODS, POD_UPDATES),
+    }
+    with ExitStack() as stack, ThreadPoolExecutor(len(loads)) as threads:
+        is_over = threading.Event()
+        for informer in informers.values():
+            stack.enter_context(in_background(lambda each=informer: each.run(is_over), is_over))
+        with leaders_killed(cluster, KILL_EVERY_S) as kills:
+            running = {
+                path: threads.submit(load.update_steadily, plane, *each, DURATION_S)
+                for path, each in loads.items()
+            }
+            updates = {path: each.result() for path, each in running.items()}
+        for path, done in updates.items():
+            last, informer = max(each.version for each in done), informers[path]
+            until(lambda last=last, it=informer: it.error or it.version >= last, LIMIT_S)
+    return updates, kills
+
+
+@pytest.mark.long
+@pytest.mark.timeout(DURATION_S + 1800)
+def test_a_large_cluster_works_through_leader_kills(name, store, plane):
+    began_at = time.monotonic()
+    load.create_objects(plane, NODES, PODS)
+    print(f"\n{name}: {NODES:,} nodes and {PODS:,} pods in {time.monotonic() - began_at:.0f} s")
+    informers = {path: Informer(plane, path) for path in (load.NODES, load.LEASES, load.PODS)}
+    lists = Counter({who: plane.metric(pattern) for who, pattern in LISTS.items()})
+    assert all(lists.values()), lists
+    metered = MeteredCluster(store)
+
+    updates, kills = run_the_load(plane, metered, informers)
+
+    print(metered.report(DURATION_S))
+    relists = Counter({who: plane.metric(pattern) for who, pattern in LISTS.items()}) - lists
+    failed = [each for done in updates.values() for each in done if each.error]
+    unexcused = [each for each in failed if not was_in_flight(each, kills)]
+    for path, done in updates.items():
+        print(
+            f"{path.rpartition('/')[2]}: {len(done) / DURATION_S:.1f} updates/s,", latencies(done)
+        )
+    print(f"leaders killed: {len(kills)}; repeated lists: {dict(relists) or 0}")
+    print(f"failed requests: {len(failed)}, of which {len(unexcused)} were not on a killed node")
+    assert len(kills) >= DURATION_S // (2 * KILL_EVERY_S), "the nodes were slow to restart"
+    for path, done in updates.items():
+        changes = informers[path].changes
+        assert changes == sorted(set(changes))
+        assert informers[path].error or {each.version for each in done} <= {0, *changes}
+    if name == "kvraft":
+        assert unexcused == []
+        assert [each.error for each in informers.values() if each.error] == []
+        assert relists == {}
+        assert STORE_FAILURE.findall(plane.log()) == []
+        terms = re.findall(r"leads term \d+", "".join(map(store.log, range(len(store.endpoints)))))
+        assert len(terms) == 1 + len(kills), terms
+        wanted = (NODES / load.RENEWAL_S + POD_UPDATES) * DURATION_S
+        assert sum(map(len, updates.values())) >= 0.95 * wanted, "the load fell behind"
