@@ -10,6 +10,7 @@ import grpc
 from kvraft.api.common.errors import CallError
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, status_for
+from kvraft.scheduler import UNKNOWN_ORIGIN, Origin
 
 
 class CallEnded(NamedTuple):
@@ -53,10 +54,10 @@ class InProcessCall:
         if news is not None and not news.done():
             news.set_result(None)
 
-    async def run(self) -> CallEnded | None:
-        """Serve the call; return its status if it failed."""
+    async def run(self, origin: Origin = UNKNOWN_ORIGIN) -> CallEnded | None:
+        """Serve the call, scheduled as a call of `origin`; return its status if it failed."""
         try:
-            await self._services.gateway.scheduler.pace(self._serve())
+            await self._services.gateway.scheduler.pace(self._serve(), origin)
         except CallError as error:
             status = status_for(self._services, self._method, error)
             return CallEnded(grpc.StatusCode[status.code.name], status.message, status.trailer)
