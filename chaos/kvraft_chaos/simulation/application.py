@@ -459,9 +459,11 @@ class Store(Replica):
         bounds: Bounds = WIDE,
         release: Release | None = None,
         requires_access: bool = False,
+        on_results: Callable[[Sequence[Result]], None] = lambda _: None,
     ) -> None:
         """Create the replica. It takes a snapshot after every `snapshot_bytes` of log. If `release`
-        is given, the node also runs that older release's state machine.
+        is given, the node also runs that older release's state machine. `on_results` is called for
+        each applied entry.
         """
         limits = replace(bounds.replica, snapshot_log_bytes=snapshot_bytes)
         super().__init__(
@@ -475,7 +477,7 @@ class Store(Replica):
         )
         self._command_version = command_version
         self._apply_limits = bounds.apply
-        self._applied_log = applied_log
+        self._applied_log, self._on_results = applied_log, on_results
         self._old = None if release is None else OldCore(release, name, applied_log)
         self.history: list[int] = []
         """The IDs of the applied operations, in order."""
@@ -503,6 +505,7 @@ class Store(Replica):
         applied_log, index = self._applied_log, self.machine.index
         applied = applied_log.at.get(index)
         batch = super()._end_entry(payload, *more)
+        self._on_results(batch.results)
         if applied is None:
             self.history += applied_log.write(index, payload, batch, self.machine)
         else:

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import NoReturn
 
 from kvraft.consensus import messages as wire
@@ -60,6 +61,7 @@ from kvraft_chaos.simulation.load import Load
 from kvraft_chaos.simulation.network import NodeNetwork, Reach
 from kvraft_chaos.simulation.node_log import DATA as DATA  # noqa: PLC0414 - a released import path
 from kvraft_chaos.simulation.node_log import LiveLog, stored_log
+from kvraft_chaos.simulation.processor import Processor
 from kvraft_chaos.simulation.scheduler import NodeClock, Scheduler
 from kvraft_chaos.simulation.syncobj_globals import Running as Running  # noqa: PLC0414 - as `DATA`
 from kvraft_chaos.simulation.syncobj_globals import run_as
@@ -156,7 +158,7 @@ class Process:
         self.wake = node.wake
         """Requests an event loop iteration."""
         self._ready: deque[Callable[[], object]] = deque()
-        self.scheduler = NodeScheduler(node.shared.load.work_clock, self.soon, self._after)
+        self.scheduler = NodeScheduler(self._work_clock, self.soon, self._after)
         self._network = node.shared.network
         self._seen_commit = self._seen_term_led = self._seen_length = -1
         self._seen_history: object = None
@@ -194,6 +196,9 @@ class Process:
         self.log = LiveLog(self._journal, self._stored_index)
         self.turn = LoopIteration(self.ledger, self.engine, self.now, self._housekeeping())
         self.engine.start()
+
+    def _work_clock(self) -> float:
+        return self._node.shared.load.work_clock() + self._node.processor.worked_s
 
     def _stored_index(self) -> int:
         """Return the last log index that would survive a power loss, by reading the disk.
@@ -238,6 +243,7 @@ class Process:
                 bounds=settings.bounds,
                 release=node.release,
                 requires_access=node.requires_access,
+                on_results=node.processor.apply,
             )
         ledger = Ledger(node.name, self._after, self.wake)
         ledger.snapshot_every = settings.snapshot_every
@@ -537,6 +543,7 @@ class SimulatedNode:
         self._scheduler = shared.scheduler
         self.disk = SimulatedDisk()
         self.clock = NodeClock(shared.scheduler)
+        self.processor = Processor(shared.scheduler, self.clock)
         self.speed = DiskSpeed()
         self.chance = Chance(shared.seed, f"node {self.machine}")
         self.local_time = self.clock.read
@@ -616,8 +623,10 @@ class SimulatedNode:
             return
         if self.paused:
             self._backlog.append(action)
-            return
-        self.run(action)
+        elif self.processor.is_busy:
+            self.processor.waiting.append(partial(self._due, self.process, action))
+        else:
+            self.run(action)
 
     def run(self, action: Callable[[], object]) -> None:
         """Run `action` in the node's process, handle fatal errors, and check the invariants."""
@@ -655,6 +664,9 @@ class SimulatedNode:
         self._scheduler.after(self._tick_delay * self.random(), lambda: self._turn(process))
 
     def _turn(self, process: Process) -> None:
+        if self.processor.is_busy:
+            self.processor.waiting.append(partial(self._turn, process))
+            return
         self._tick_due = False
         if self.process is process and not self.paused:
             self._ticked_at = self._scheduler.now
@@ -666,6 +678,9 @@ class SimulatedNode:
         If another event has recently triggered an iteration, only check the node's timers.
         """
         if self.process is not process:
+            return
+        if self.processor.is_busy:
+            self.processor.waiting.append(partial(self._poll, process))
             return
         scheduler, pause = self._scheduler, self._poll_pause
         since = scheduler.now - self._ticked_at

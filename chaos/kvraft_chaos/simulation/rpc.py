@@ -15,6 +15,7 @@ import grpc
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.frontends.metadata import Metadata
+from kvraft.scheduler import Origin
 from kvraft_chaos.simulation.client_process import (
     GIVE_UP,
     RESEND,
@@ -48,6 +49,8 @@ class Grpc:
         self.scheduler, self.network, self.nodes = scheduler, network, nodes
         self.report = next(iter(nodes.values())).shared.invariants.report
         self._served: dict[str, ServedNode] = {}
+        self.separates_clients = False
+        """Whether the nodes' schedulers alternate between clients, or see only one connection."""
 
     def dial(self, client: str, address: str, loop: SimulatedLoop) -> "SimulatedChannel":
         """Return a client's channel to the node at `address`, which has the form `name:port`."""
@@ -81,7 +84,7 @@ class ServedNode:
 
     def __init__(self, node: SimulatedNode, process: Process, **options: Any) -> None:
         """`options` are passed to `Services`."""
-        self.process, self.load = process, node.shared.load
+        self.process, self.load, self.processor = process, node.shared.load, node.processor
 
         def after(seconds: float, action: Callable[[], object]) -> None:
             if seconds:
@@ -265,12 +268,15 @@ class _Served:
         self._task.cancel()
 
     def _answer(self, data: bytes) -> Awaitable[None] | None:
+        self._server.processor.respond()
         self._call.answer(data)
         seconds = self._server.load.stall()
         return asyncio.sleep(seconds) if seconds else None
 
     async def _run(self) -> None:
-        end = await self._served.run()
+        channel = self._call.channel
+        connection = channel.link.client if channel.world.separates_clients else ""
+        end = await self._served.run(Origin(connection))
         self._call.answered(end and CallFailed(end.code, end.details, end.trailer))
 
 

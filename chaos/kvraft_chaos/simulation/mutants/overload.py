@@ -1,0 +1,37 @@
+"""Injected bugs that show only while the nodes have more work than they can do."""
+
+from collections import OrderedDict
+from typing import Any
+
+from kvraft.replica import replica
+from kvraft.replica.batcher import Batcher
+from kvraft.scheduler import Scheduler
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
+
+
+@mutant("leases_outlast_a_flood_of_writes", "keepalives-starved")
+def keepalives_wait_in_the_ordinary_queue() -> Patch:
+    """Bug: keepalives wait behind all queued writes."""
+    return replaced(replica, "goes_first", lambda *_: False)
+
+
+@mutant("writes_go_on_in_a_flood_of_keepalives", "writes-starved")
+def keepalives_take_whole_entries() -> Patch:
+    """Bug: the leader proposes no other command while a keepalive waits."""
+    take = Batcher._take  # noqa: SLF001 - the bug is injected here
+
+    def only_urgent(self: Any, now: float) -> Any:
+        queue = self._queue
+        self._queue = OrderedDict() if self._first else queue
+        try:
+            return take(self, now)
+        finally:
+            self._queue = queue
+
+    return replaced(Batcher, "_take", only_urgent)
+
+
+@mutant("the_leader_outlasts_a_flood_of_events", "unprovoked-election")
+def work_ignores_the_budget() -> Patch:
+    """Bug: a handler goes on after its slice has ended, so heartbeats wait for it."""
+    return replaced(Scheduler, "should_yield", lambda _: False)

@@ -1,0 +1,205 @@
+"""Overload in simulated time: more writes, keepalives and events than the nodes can handle.
+
+The processors are about 50 times slower than real ones, and log entries are smaller in proportion,
+so a few hundred clients overload the cluster. The cluster may slow down and refuse writes, but must
+keep its leader, its leases and its watches, and must serve both writes and keepalives.
+"""
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from kvraft.api.etcd.services import EtcdServices
+from kvraft.core.versions import NEWEST_VERSION
+from kvraft.etcd.kv_pb2 import PutRequest
+from kvraft.etcd.lease_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from kvraft.etcd.watch_pb2 import WatchRequest, WatchResponse
+from kvraft.replica.limits import ReplicaLimits
+from kvraft_chaos.simulation.application import Bounds, Store
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.etcd.calls import EtcdClient, Failed, Route, received
+from kvraft_chaos.simulation.node import Settings
+from kvraft_chaos.simulation.processor import Costs
+from kvraft_chaos.simulation.rpc import Grpc
+from kvraft_chaos.simulation.world import World
+
+COSTS: Final = Costs(entry_s=0.008, command_s=0.003, renewal_s=0.0002, response_s=0.003)
+LIMITS: Final = ReplicaLimits(batch_commands=8, command_ms=8)
+SETTINGS: Final = Settings(replica=True, bounds=Bounds(replica=LIMITS))
+PREFIX, PREFIX_END = b"w/", b"w0"
+TTL_S: Final = 2
+RENEWAL_S: Final = TTL_S / 3
+"""As with etcd's Go client, this is the interval between the keepalives of a lease."""
+WRITE_TIMEOUT_S: Final = 5.0
+RETRY_S: Final = 0.1
+STARVED_S: Final = 1.0
+"""The longest time without any successful write, and the longest wait for a keepalive's answer."""
+RECOVERY_S: Final = 5.0
+"""After the load, the nodes have this long to answer all writes and to send all events."""
+LEAST_BUSY: Final = 0.8
+"""A run proves nothing unless a node works for this share of the time."""
+CHECK_S: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class Crowd:
+    """The clients of a run."""
+
+    writers: int
+    """Clients that each send a put as soon as the previous one has ended."""
+    holders: int
+    """Leases that are renewed every `RENEWAL_S`."""
+    eager_holders: int
+    """Leases that are also renewed as soon as the previous keepalive is answered."""
+    watches: int
+    """Watches that each get an event for every put. They share a stream to the leader, and each
+    follower has one more.
+    """
+
+
+class Overload:
+    """One run on a cluster that A leads. Violations are reported to the world's invariants."""
+
+    def __init__(self, world: World, crowd: Crowd) -> None:
+        self._world, self._crowd, self._report = world, crowd, world.invariants.report
+        self._chance = Chance(world.shared.seed, "overload")
+        self._network = Grpc(world.scheduler, world.front, world.nodes, etcd=EtcdServices)
+        self._network.separates_clients = True
+        self._clients = [self._connect(name) for name in ("writer", "holder", "watcher")]
+        self._writer, self._holder, self._watcher = self._clients
+        self._is_over = False
+        self._leases = range(1, crowd.holders + crowd.eager_holders + 1)
+        self._unanswered: list[deque[float]] = []
+        """For each keepalive stream, the times at which its open keepalives were sent."""
+        self._revisions: list[list[int]] = []
+        """For each watch, the revisions of its events."""
+        self._written_at = 0.0
+
+    def run(self, seconds: float) -> None:
+        """Overload the cluster for `seconds`, or until the first violation, and let it recover."""
+        try:
+            self._prepare()
+            self._overload(seconds)
+            if not self._world.invariants.violations:
+                self._recover()
+        finally:
+            for client in self._clients:
+                client.loop.end()
+            self._network.close()
+
+    def _connect(self, name: str) -> EtcdClient:
+        self._world.front.add_client(name)
+        return EtcdClient(name, self._network, self._chance)
+
+    def _prepare(self) -> None:
+        world, client, crowd = self._world, self._holder, self._crowd
+        world.boot("A")
+        world.until(lambda: all(self._store(it).machine.version == NEWEST_VERSION for it in "ABC"))
+        self._term, self._start = world["A"].term, self._store("A").machine.revision + 1
+        for name in world.names:
+            self._watcher.begin(self._watch(name, crowd.watches if name == "A" else 1))
+        grants = [LeaseGrantRequest(ID=each, TTL=TTL_S) for each in self._leases]
+        calls = [client.begin(client.call("Lease/LeaseGrant", Route("A"), it)) for it in grants]
+        world.until(lambda: all(each.done() for each in calls))
+        for node in world.nodes.values():
+            slowness = self._chance.between(0.8, 1.2)
+            node.processor.costs = Costs(*(slowness * each for each in COSTS))
+
+    def _overload(self, seconds: float) -> None:
+        world = self._world
+        for lease_id in self._leases:
+            self._holder.begin(self._hold(lease_id, is_eager=lease_id > self._crowd.holders))
+        for number in range(self._crowd.writers):
+            self._writer.begin(self._write(PREFIX + b"%d" % number))
+        self._written_at, end = world.now, world.now + seconds
+        while world.now < end and not world.invariants.violations:
+            world.run(CHECK_S)
+            self._check_promises()
+            if world.now - self._written_at > STARVED_S:
+                self._report("writes-starved", f"no put has succeeded for {STARVED_S} s")
+        busy = max(node.processor.worked_s for node in world.nodes.values()) / seconds
+        if busy < LEAST_BUSY and not world.invariants.violations:
+            self._report("not-overloaded", f"no node worked for more than {busy:.0%} of the time")
+
+    def _recover(self) -> None:
+        world, self._is_over = self._world, True
+        end = world.now + RECOVERY_S
+        while world.now < end and (self._writer.open_calls or self._lagging_watches()):
+            world.run(CHECK_S)
+            self._check_promises()
+        if self._writer.open_calls:
+            self._report("no-recovery", f"{self._writer.open_calls} puts have not ended")
+        if lagging := self._lagging_watches():
+            self._report("missed-event", f"{lagging} watches lack the newest events")
+
+    def _check_promises(self) -> None:
+        world = self._world
+        if any(node.term != self._term for node in world.nodes.values()) or not world["A"].leads:
+            self._report("unprovoked-election", world.summary())
+        if lost := [it for it in self._leases if not self._store("A").machine.has_lease(it)]:
+            self._report("lost-lease", f"the leases {lost} expired although they were renewed")
+        if any(sent and world.now - sent[0] > STARVED_S for sent in self._unanswered):
+            self._report("keepalives-starved", f"a keepalive has waited for {STARVED_S} s")
+
+    def _lagging_watches(self) -> int:
+        """Every revision of the run is a put that all watches must see."""
+        count = self._store("A").machine.revision + 1 - self._start
+        return sum(len(each) < count for each in self._revisions)
+
+    def _store(self, name: str) -> Store:
+        store = self._world[name].ledger
+        assert isinstance(store, Store)
+        return store
+
+    # -- The clients
+
+    async def _write(self, key: bytes) -> None:
+        route = Route(self._chance.pick(self._world.names), WRITE_TIMEOUT_S)
+        await asyncio.sleep(self._chance.between(0.0, RETRY_S))
+        while not self._is_over:
+            response = await self._writer.call("KV/Put", route, PutRequest(key=key))
+            if not isinstance(response, Failed):
+                self._written_at = self._world.now
+            elif response.is_temporary:
+                await asyncio.sleep(RETRY_S)
+            else:
+                self._report("wrong-error", f"a put failed: {response}")
+                return
+
+    async def _hold(self, lease_id: int, *, is_eager: bool) -> None:
+        route = Route(self._chance.pick(self._world.names))
+        stream, sent = self._holder.open("Lease/LeaseKeepAlive", route), deque[float]()
+        self._unanswered.append(sent)
+
+        def renew() -> None:
+            sent.append(self._world.now)
+            stream.send(LeaseKeepAliveRequest(ID=lease_id))
+
+        def renew_regularly() -> None:
+            renew()
+            self._holder.loop.call_later(RENEWAL_S, renew_regularly)
+
+        self._holder.loop.call_later(self._chance.between(0.0, RENEWAL_S), renew_regularly)
+        while isinstance(response := await received(stream), LeaseKeepAliveResponse):
+            sent.popleft()
+            if is_eager and not sent and not self._is_over:
+                renew()
+        self._report("keepalives-starved", f"a keepalive was refused: {response}")
+
+    async def _watch(self, node: str, count: int) -> None:
+        stream = self._watcher.open("Watch/Watch", Route(node))
+        request = {"key": PREFIX, "range_end": PREFIX_END, "start_revision": self._start}
+        watches: list[list[int]] = [[] for _ in range(count)]
+        self._revisions += watches
+        for _ in watches:
+            stream.send(WatchRequest(create_request=request))
+        while isinstance(response := await received(stream), WatchResponse):
+            if response.canceled:
+                break
+            revisions = watches[response.watch_id]
+            for event in response.events:
+                if event.kv.mod_revision != (due := self._start + len(revisions)):
+                    self._report("missed-event", f"got {event.kv.mod_revision} instead of {due}")
+                revisions.append(event.kv.mod_revision)
+        self._report("missed-event", f"the watches on {node} have ended: {response}")

@@ -1,0 +1,32 @@
+"""Scripted tests in which work takes time, and the nodes have more of it than they can do."""
+
+from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload
+from kvraft_chaos.simulation.schedule import Findings, schedule
+from kvraft_chaos.simulation.world import World
+
+WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1)
+KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=60, watches=2)
+EVENTS = Crowd(writers=4, holders=10, eager_holders=0, watches=450)
+SECONDS = 2.5
+"""Longer than a lease's TTL, and than the longest election timeout."""
+
+
+@schedule(settings=SETTINGS)
+def leases_outlast_a_flood_of_writes(world: World) -> Findings:
+    """The leader accepts a burst of writes that takes seconds, but keepalives pass them."""
+    Overload(world, WRITES).run(SECONDS)
+    return set()
+
+
+@schedule(settings=SETTINGS)
+def writes_go_on_in_a_flood_of_keepalives(world: World) -> Findings:
+    """A keepalive waits whenever the leader proposes an entry."""
+    Overload(world, KEEPALIVES).run(SECONDS)
+    return set()
+
+
+@schedule(settings=SETTINGS)
+def the_leader_outlasts_a_flood_of_events(world: World) -> Findings:
+    """Sending one event to all watches takes longer than an election timeout."""
+    Overload(world, EVENTS).run(SECONDS)
+    return set()

@@ -1,0 +1,52 @@
+"""Overload with further seeds, and the checks that no mutant of `test_mutants.py` reaches."""
+
+import pytest
+
+from kvraft.core.leases import Leases
+from kvraft.replica.watches import WatchHub
+from kvraft_chaos.simulation import overload
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload
+from kvraft_chaos.simulation.world import World
+
+pytestmark = pytest.mark.long
+
+SECONDS = 5.0
+BUSY = Crowd(writers=100, holders=10, eager_holders=0, watches=2)
+
+
+def violations(crowd, seed=0):
+    with World(3, seed, SETTINGS) as world:
+        Overload(world, crowd).run(SECONDS)
+        return {kind: world.invariants.violations[kind].detail for kind in world.violations}
+
+
+@pytest.mark.parametrize("seed", range(1, 25))
+def test_a_cluster_keeps_its_promises_under_any_mix_of_overloads(seed):
+    pick = Chance(seed, "crowd").pick
+    crowd = Crowd(
+        writers=pick((30, 100, 400)),
+        holders=pick((10, 40)),
+        eager_holders=pick((0, 20, 60)),
+        watches=pick((1, 50, 400)),
+    )
+    assert violations(crowd, seed) == {}, crowd
+
+
+def test_a_lost_lease_is_found(monkeypatch):
+    monkeypatch.setattr(Leases, "renew", lambda *_: overload.TTL_S * 1000)
+    assert "lost-lease" in violations(BUSY)
+
+
+def test_a_missed_event_is_found(monkeypatch):
+    feed = WatchHub.feed
+
+    def without_one(hub, revisions):
+        feed(hub, [each for each in revisions if each.revision != 50])
+
+    monkeypatch.setattr(WatchHub, "feed", without_one)
+    assert "missed-event" in violations(BUSY)
+
+
+def test_a_load_that_the_leader_can_carry_is_no_test():
+    assert "not-overloaded" in violations(Crowd(writers=1, holders=1, eager_holders=0, watches=1))
