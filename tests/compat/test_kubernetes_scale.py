@@ -65,11 +65,12 @@ class MeteredCluster:
         self._peak_mib = max(self._peak_mib, memory_mib(self._cluster.pid(node), "VmHWM"))
         self._cluster.kill(node)
 
-    def report(self, seconds: float) -> str:
-        per_minute = (self._ended_s + self._running_s()) / seconds * 60
+    def report(self, updates: int) -> str:
+        used_s = self._ended_s + self._running_s()
         now, peaks = (self._memory_mib(field) for field in ("VmRSS", "VmHWM"))
         return (
-            f"processor time of all nodes: {per_minute:.1f} s per minute\n"
+            f"processor time of all nodes: {used_s / DURATION_S * 60:.1f} s per minute, "
+            f"{used_s / updates * 1000:.2f} ms per update\n"
             f"resident memory of a node: {min(now):.0f} to {max(now):.0f} MiB at the end, "
             f"at most {max(self._peak_mib, *peaks):.0f} MiB"
         )
@@ -164,7 +165,8 @@ def test_a_large_cluster_works_through_leader_kills(name, store, plane):
 
     updates, kills = run_the_load(plane, metered, informers)
 
-    print(metered.report(DURATION_S))
+    update_count = sum(map(len, updates.values()))
+    print(metered.report(update_count))
     relists = Counter({who: plane.metric(pattern) for who, pattern in LISTS.items()}) - lists
     failed = [each for done in updates.values() for each in done if each.error]
     unexcused = [each for each in failed if not was_in_flight(each, kills)]
@@ -187,4 +189,4 @@ def test_a_large_cluster_works_through_leader_kills(name, store, plane):
         terms = re.findall(r"leads term \d+", "".join(map(store.log, range(len(store.endpoints)))))
         assert len(terms) == 1 + len(kills), terms
         wanted = (NODES / load.RENEWAL_S + POD_UPDATES) * DURATION_S
-        assert sum(map(len, updates.values())) >= 0.95 * wanted, "the load fell behind"
+        assert update_count >= 0.95 * wanted, "the load fell behind"
