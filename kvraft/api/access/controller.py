@@ -257,6 +257,11 @@ class Submission:
         if self._pending is not None:
             self._pending.cancel()
 
+    def _finish(self, outcome: Answer | RequestFailure) -> None:
+        # The caller holds this object, so a cycle with its callback would keep the command alive.
+        done, self._done = self._done, lambda _: None
+        done(outcome)
+
     def _attempt(self, failure: RequestFailure | None = None) -> None:
         """`failure` is the error with which the node has failed to catch up."""
         node, credential, command = self._controller.node, self._context.credential, self._command
@@ -268,7 +273,7 @@ class Submission:
                 self._catch_up()
                 return
             if failure is not None:
-                self._done(unverified(failure))
+                self._finish(unverified(failure))
                 return
         is_valid = credential.rights(access, node.unix_ms) is not None
         if is_valid and (credential.is_recovery or not node.serving.is_locked):
@@ -296,17 +301,17 @@ class Submission:
     def _refuse(self, failure: RequestFailure | None) -> None:
         controller, context = self._controller, self._context
         if failure is not None and context.credential.proofs:
-            self._done(unverified(failure))
+            self._finish(unverified(failure))
             return
         node = controller.node
         is_locked = node.serving.is_locked
         denial = LOCKED if is_locked else context.credential.rejection(node.machine.access)
         controller.report(context, denial)
-        self._done(access_failure(context, denial.refused))
+        self._finish(access_failure(context, denial.refused))
 
     def _on_outcome(self, outcome: Answer | RequestFailure) -> None:
         if outcome.__class__ is not Answer or (denial := outcome.denial) is None:
-            self._done(outcome)
+            self._finish(outcome)
             return
         controller, context = self._controller, self._context
         is_refused = outcome.result == denial.refused
@@ -315,12 +320,12 @@ class Submission:
                 self._catch_up()
                 return
             if is_refused and self._failure is not None:  # this node may have named a stale caller
-                self._done(unverified(self._failure))
+                self._finish(unverified(self._failure))
                 return
             if denial == NO_CREDENTIAL:
                 denial = context.credential.rejection(controller.node.machine.access)
         controller.report(context, denial, outcome)
         is_about_access = denial.refused.reason is not Reason.SESSION_EXPIRED
-        self._done(
+        self._finish(
             access_failure(context, denial.refused) if is_refused and is_about_access else outcome
         )
