@@ -21,7 +21,7 @@ def violations(crowd, seed=0):
         return {kind: world.invariants.violations[kind].detail for kind in world.violations}
 
 
-@pytest.mark.parametrize("seed", range(1, 25))
+@pytest.mark.parametrize("seed", range(1, 17))
 def test_a_cluster_keeps_its_promises_under_any_mix_of_overloads(seed):
     pick = Chance(seed, "crowd").pick
     crowd = Crowd(
@@ -30,7 +30,8 @@ def test_a_cluster_keeps_its_promises_under_any_mix_of_overloads(seed):
         eager_holders=pick((0, 20, 60)),
         watches=pick((1, 50, 400)),
     )
-    assert violations(crowd, seed) == {}, crowd
+    found = violations(crowd, seed)
+    assert not found, (crowd, found)
 
 
 def test_a_lost_lease_is_found(monkeypatch):

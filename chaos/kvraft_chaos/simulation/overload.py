@@ -7,6 +7,7 @@ keep its leader, its leases and its watches, and must serve both writes and keep
 
 import asyncio
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -66,12 +67,12 @@ class Overload:
         self._chance = Chance(world.shared.seed, "overload")
         self._network = Grpc(world.scheduler, world.front, world.nodes, etcd=EtcdServices)
         self._network.separates_clients = True
-        self._clients = [self._connect(name) for name in ("writer", "holder", "watcher")]
-        self._writer, self._holder, self._watcher = self._clients
+        self._clients = [self._connect(name) for name in ("writer", "holder", "eager", "watcher")]
+        self._writer, self._holder, self._eager_holder, self._watcher = self._clients
         self._is_over = False
         self._leases = range(1, crowd.holders + crowd.eager_holders + 1)
         self._unanswered: list[deque[float]] = []
-        """For each keepalive stream, the times at which its open keepalives were sent."""
+        """For each steady holder's stream, the times at which its open keepalives were sent."""
         self._revisions: list[list[int]] = []
         """For each watch, the revisions of its events."""
         self._written_at = 0.0
@@ -108,8 +109,10 @@ class Overload:
 
     def _overload(self, seconds: float) -> None:
         world = self._world
-        for lease_id in self._leases:
-            self._holder.begin(self._hold(lease_id, is_eager=lease_id > self._crowd.holders))
+        steady, eager = self._leases[: self._crowd.holders], self._leases[self._crowd.holders :]
+        for client, leases in ((self._holder, steady), (self._eager_holder, eager)):
+            for first, name in enumerate(world.names):
+                client.begin(self._hold(client, name, leases[first :: len(world.names)]))
         for number in range(self._crowd.writers):
             self._writer.begin(self._write(PREFIX + b"%d" % number))
         self._written_at, end = world.now, world.now + seconds
@@ -167,24 +170,27 @@ class Overload:
                 self._report("wrong-error", f"a put failed: {response}")
                 return
 
-    async def _hold(self, lease_id: int, *, is_eager: bool) -> None:
-        route = Route(self._chance.pick(self._world.names))
-        stream, sent = self._holder.open("Lease/LeaseKeepAlive", route), deque[float]()
-        self._unanswered.append(sent)
+    async def _hold(self, client: EtcdClient, node: str, lease_ids: Sequence[int]) -> None:
+        """Renew leases on one stream, as etcd's Go client does."""
+        stream, sent = client.open("Lease/LeaseKeepAlive", Route(node)), deque[float]()
+        is_eager = client is self._eager_holder
+        if not is_eager:  # an eager holder waits for its own flood
+            self._unanswered.append(sent)
 
-        def renew() -> None:
+        def renew(lease_id: int) -> None:
             sent.append(self._world.now)
             stream.send(LeaseKeepAliveRequest(ID=lease_id))
 
-        def renew_regularly() -> None:
-            renew()
-            self._holder.loop.call_later(RENEWAL_S, renew_regularly)
+        def renew_regularly(lease_id: int) -> None:
+            renew(lease_id)
+            client.loop.call_later(RENEWAL_S, renew_regularly, lease_id)
 
-        self._holder.loop.call_later(self._chance.between(0.0, RENEWAL_S), renew_regularly)
+        for lease_id in lease_ids:
+            client.loop.call_later(self._chance.between(0.0, RENEWAL_S), renew_regularly, lease_id)
         while isinstance(response := await received(stream), LeaseKeepAliveResponse):
             sent.popleft()
-            if is_eager and not sent and not self._is_over:
-                renew()
+            if is_eager and len(sent) < len(lease_ids) and not self._is_over:
+                renew(response.ID)
         self._report("keepalives-starved", f"a keepalive was refused: {response}")
 
     async def _watch(self, node: str, count: int) -> None:
