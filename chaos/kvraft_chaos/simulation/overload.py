@@ -26,6 +26,8 @@ from kvraft_chaos.simulation.rpc import Grpc
 from kvraft_chaos.simulation.world import World
 
 COSTS: Final = Costs(entry_s=0.008, command_s=0.003, renewal_s=0.0002, response_s=0.003)
+FOLLOWER_COSTS: Final = COSTS._replace(entry_s=0.004, command_s=0.0015)
+"""A follower neither proposes nor replicates, which is half of the leader's work for a command."""
 LIMITS: Final = ReplicaLimits(batch_commands=8, command_ms=8)
 SETTINGS: Final = Settings(replica=True, bounds=Bounds(replica=LIMITS))
 PREFIX, PREFIX_END = b"w/", b"w0"
@@ -105,7 +107,8 @@ class Overload:
         world.until(lambda: all(each.done() for each in calls))
         for node in world.nodes.values():
             slowness = self._chance.between(0.8, 1.2)
-            node.processor.costs = Costs(*(slowness * each for each in COSTS))
+            costs = COSTS if node.leads else FOLLOWER_COSTS
+            node.processor.costs = Costs(*(slowness * each for each in costs))
 
     def _overload(self, seconds: float) -> None:
         world = self._world
