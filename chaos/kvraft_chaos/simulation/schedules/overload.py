@@ -5,7 +5,7 @@ from kvraft_chaos.simulation.schedule import Findings, schedule
 from kvraft_chaos.simulation.world import World
 
 WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1)
-KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=60, watches=2)
+KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=120, watches=1)
 EVENTS = Crowd(writers=4, holders=10, eager_holders=0, watches=450)
 SECONDS = 2.5
 """Longer than a lease's TTL, and than the longest election timeout."""
