@@ -33,6 +33,8 @@ but not after ENHANCE_YOUR_CALM, which gRPC reports as RESOURCE_EXHAUSTED withou
 INTERNAL_ERROR: Final[int] = ErrorCode.INTERNAL_ERROR
 _OWN_CODES: Final = frozenset((NO_ERROR, CANCEL, INTERNAL_ERROR))
 """The codes with which the node itself resets streams."""
+_GO_CLIENT_LEFT: Final = b"GOAWAY: invalid last_stream_id"
+"""libnghttp2's objection to the frame with which grpc-go ends each connection that it has used."""
 
 CONNECTION_WINDOW = (1 << 31) - 1
 """The largest possible window. The binding acknowledges the windows of a stream and its connection
@@ -172,7 +174,7 @@ class Engine:
             case ngh2.StreamReset():
                 self._reset_by_client = event.stream_id
             case ngh2.ConnectionClosed():
-                if event.error_code != NO_ERROR:
+                if event.error_code != NO_ERROR and event.debug_data != _GO_CLIENT_LEFT:
                     detail = event.debug_data.decode("ascii", "replace")
                     events.on_violation(0, f"{_name_of(event.error_code)} {detail}".strip())
                 events.on_finished()

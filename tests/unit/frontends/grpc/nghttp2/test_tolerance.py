@@ -198,6 +198,18 @@ async def test_the_reset_of_an_unread_response_is_logged(caplog):
     assert "DEADLINE_EXCEEDED" in line
 
 
+async def test_the_goodbye_of_a_go_client_is_not_logged(caplog):
+    """grpc-go names its own last stream, and Kubernetes closes such connections every minute."""
+    async with serving() as served:
+        client = await served.connect()
+        client.send(h2.call(1, "KVService/Put", PUT))
+        await client.reply(1)
+        client.send(h2.frame(h2.GOAWAY, 0, 0, pack(">II", 1, 0)))
+        await client.closed()
+
+    assert warnings_in(caplog) == []
+
+
 async def test_a_connection_that_is_closed_for_its_headers_is_logged(caplog):
     async with serving(header_bytes=1_000) as served:
         client = await served.connect()
