@@ -59,7 +59,9 @@ class Usage(NamedTuple):
 
 
 def usage_of(pid: int) -> Usage:
-    return Usage(process.memory_mib(pid, "VmRSS"), len(list(Path(f"/proc/{pid}/fd").iterdir())))
+    """Mapped files do not count, because the kernel can drop their pages and so hide a leak."""
+    files = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+    return Usage(process.memory_mib(pid, "RssAnon"), files)
 
 
 def quarters(samples: Sequence[Usage]) -> list[Usage]:
