@@ -1,6 +1,7 @@
 """Code shared by all request handlers: running calls in a task, and closing streams."""
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import closing, suppress
 from typing import Any, Protocol, TypeVar
@@ -28,18 +29,18 @@ Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
 
 
-class Bursts:
+class Bursts(ABC):
     """A frontend's iterator of requests that can also pass many small messages at once."""
 
     __slots__ = ()
 
+    @abstractmethod
     def take_arrived(self, most: int) -> list[Any]:
         """Return up to `most` of the requests that the iterator would yield without waiting."""
-        raise NotImplementedError
 
+    @abstractmethod
     async def send_all(self, responses: Iterable[Any]) -> None:
         """Send small responses. Each one is encoded before the next one is taken."""
-        raise NotImplementedError
 
 
 def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
