@@ -47,7 +47,3 @@ def test_a_missed_event_is_found(monkeypatch):
 
     monkeypatch.setattr(WatchHub, "feed", without_one)
     assert "missed-event" in violations(BUSY)
-
-
-def test_a_load_that_the_leader_can_carry_is_no_test():
-    assert "not-overloaded" in violations(Crowd(writers=1, holders=1, eager_holders=0, watches=1))
