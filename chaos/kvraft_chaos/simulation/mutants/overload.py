@@ -5,6 +5,7 @@ from typing import Any
 
 from kvraft.replica import replica
 from kvraft.replica.batcher import Batcher
+from kvraft.replica.traits import EntryCosts
 from kvraft.scheduler import Scheduler
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
@@ -20,11 +21,11 @@ def keepalives_take_whole_entries() -> Patch:
     """Bug: the leader proposes no other command while a keepalive waits."""
     take = Batcher._take  # noqa: SLF001 - the bug is injected here
 
-    def only_urgent(self: Any, now: float) -> Any:
+    def only_urgent(self: Any, now: float, costs: EntryCosts) -> Any:
         queue = self._queue
         self._queue = OrderedDict() if self._first else queue
         try:
-            return take(self, now)
+            return take(self, now, costs)
         finally:
             self._queue = queue
 
