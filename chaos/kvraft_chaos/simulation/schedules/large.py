@@ -6,7 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 from kvraft.core.commands import LeaseRevoke, Mutation
-from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.limits import ApplyLimits
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft_chaos.simulation.application import Bounds
@@ -61,16 +61,18 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
     watching.create(WatchCreateRequest(key=KEYS[5], range_end=KEYS[30]))
     client.begin(watching.run("B"))
     world.until(lambda: not watching.missing())
-    term, request = world["A"].engine().term, request_of(EVERYTHING)
-    request.serializable = True
+    term = world["A"].engine().term
 
-    async def keep_reading() -> None:
+    async def keep_reading(read: EtcdRange) -> None:
+        request = request_of(read)
+        request.serializable = True
         while True:
-            await checks.run(client, Route("A", LIMIT_S), EVERYTHING, request)
+            await checks.run(client, Route("A", LIMIT_S), read, request)
             await asyncio.sleep(0.01)
 
     world.shared.load.fraction = 1.0
-    client.begin(keep_reading())
+    client.begin(keep_reading(EVERYTHING))  # under this load, it can outlast the large command
+    client.begin(keep_reading(EtcdRange(KEYS[0])))
     writes = [] if command is None else [store.begin(command, LIMIT_S)]
     world.until(lambda: is_halfway(world, "A"), LIMIT_S)
     reads = counters.get("etcd_reads", 0)
