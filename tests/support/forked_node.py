@@ -15,6 +15,8 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
@@ -22,6 +24,7 @@ PR_SET_CHILD_SUBREAPER = 36
 """From <linux/prctl.h>: the process becomes the parent of its orphaned descendants."""
 ROOM = 4_000
 """Longest command line."""
+_ADOPTION = threading.Lock()
 
 
 class ForkedNode(subprocess.Popen):
@@ -35,18 +38,32 @@ class ForkedNode(subprocess.Popen):
         told, tells = os.pipe()
         environment = dict(os.environ if environment is None else environment)
         request = json.dumps([args, str(folder or Path.cwd()), environment, _limits(), _ignored()])
-        socket.send_fds(_origin(), [request.encode()], [*files, tells])
-        os.close(tells)
-        with os.fdopen(told) as number:
-            self.pid = int(number.read())
+        with _adopting():
+            socket.send_fds(_origin(), [request.encode()], [*files, tells])
+            os.close(tells)
+            with os.fdopen(told) as number:  # the pipe ends after the node's parent has exited
+                self.pid = int(number.read())
         self._child_created = True
         self._close_pipe_fds(*pipes)
 
 
+@contextmanager
+def _adopting():
+    """Become the parent of orphans, but only during the block. Nobody here would reap the orphans
+    of other programs, and Patroni waits forever for a PostgreSQL that stays a zombie.
+    """
+    prctl = ctypes.CDLL(None).prctl
+    with _ADOPTION:
+        prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        try:
+            yield
+        finally:
+            prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+
+
 @cache
 def _origin():
-    """Start the process that is forked; it ends with this one. Its grandchildren become ours."""
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    """Start the process that is forked; it ends with this one."""
     mine, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with its:
         process = subprocess.Popen([sys.executable, __file__, "-" * ROOM], stdin=its)
