@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ from pathlib import Path
 import grpc
 
 from benchmarks import private_cluster
-from benchmarks.peers.etcd import EtcdCluster
+from benchmarks.peers import etcd
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
@@ -110,8 +109,8 @@ class _Kvraft(Cluster):
 
 
 class _Etcd(Cluster):
-    def __init__(self, cluster: EtcdCluster, directory: Path, etcdctl: str) -> None:
-        super().__init__(cluster.endpoints, directory, etcdctl)
+    def __init__(self, cluster: etcd.EtcdCluster, etcdctl: str) -> None:
+        super().__init__(cluster.endpoints, cluster.directory, etcdctl)
         self._cluster = cluster
         self._member_ids: dict[int, int] = {}
 
@@ -132,10 +131,10 @@ class _Etcd(Cluster):
     def erase(self, node: int) -> None:
         """Also replace the member, because etcd does not accept a member that has lost its data."""
         name, other = f"e{node}", (node + 1) % len(NODES)
-        host, _, port = self.endpoints[node].rpartition(":")
+        peer_url = f"http://{etcd.HOST}:{self._cluster.peer_ports[node]}"
         shutil.rmtree(self.directory / name)
         self._change_members(other, "remove", f"{self._member_ids[node]:x}")
-        self._change_members(other, "add", name, "--peer-urls", f"http://{host}:{int(port) + 1}")
+        self._change_members(other, "add", name, "--peer-urls", peer_url)
 
     def _change_members(self, node: int, *words: str) -> None:
         """etcd rejects a change until its members have been connected for five seconds."""
@@ -159,12 +158,5 @@ def kvraft_cluster(etcdctl: str) -> Iterator[Cluster]:
 @contextmanager
 def etcd_cluster(binary: str, etcdctl: str) -> Iterator[Cluster]:
     """Start etcd; stop it and delete its data on exit."""
-    with tempfile.TemporaryDirectory(prefix="etcd-bench-") as directory:
-        servers = EtcdCluster(binary, Path(directory))
-        try:
-            for node in NODES:
-                servers.start(node)
-            yield _Etcd(servers, Path(directory), etcdctl)
-        finally:
-            for node in list(servers.processes):
-                servers.kill(node)
+    with etcd.etcd_cluster(binary) as servers:
+        yield _Etcd(servers, etcdctl)

@@ -44,7 +44,7 @@ class EtcdCluster:
 
     def __init__(self, binary: str, directory: Path, relay_offset: int = 0) -> None:
         """The servers dial each other `relay_offset` above their `peer_ports`."""
-        self._binary, self._directory, self._relay_offset = binary, directory, relay_offset
+        self._binary, self.directory, self._relay_offset = binary, directory, relay_offset
         base = free_base_port(3, PORT_STEP)
         ports = [base + number * PORT_STEP for number in range(3)]
         self.endpoints = [f"{HOST}:{port}" for port in ports]
@@ -61,12 +61,12 @@ class EtcdCluster:
         peers = [f"http://{HOST}:{port + self._relay_offset}" for port in self.peer_ports]
         members = ",".join(f"e{each}={url}" for each, url in enumerate(peers))
         name, client, peer = f"e{number}", f"http://{self.endpoints[number]}", peers[number]
-        command = [self._binary, "--name", name, "--data-dir", str(self._directory / name)]
+        command = [self._binary, "--name", name, "--data-dir", str(self.directory / name)]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
         command += ["--listen-peer-urls", f"http://{HOST}:{self.peer_ports[number]}"]
         command += ["--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", members, "--log-level", "error"]
-        with (self._directory / "log").open("ab") as log:
+        with (self.directory / "log").open("ab") as log:
             # Linux shares the processors between sessions, and each kvraft node has its own.
             process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         self.processes[number] = process
