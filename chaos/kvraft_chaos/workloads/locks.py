@@ -220,17 +220,21 @@ class FencedCounter(Workload):
 
     def script(self, number: int, chance: Random) -> Script:
         names = (f"{number}-{each}" for each in count())
+        # Some clients stall the first time that they hold a lock, so that even a short run on a
+        # slow machine has writes with an expired token.
+        must_stall = number < COUNTERS
         while True:
-            counter = f"{COUNTER}{chance.randrange(COUNTERS)}"
+            counter = f"{COUNTER}{number if must_stall else chance.randrange(COUNTERS)}"
             # A client that is going to stall disables automatic renewal, so that its lock expires.
-            stalls = chance.random() < STALLED_SHARE
+            stalls = must_stall or chance.random() < STALLED_SHARE
             token = yield from acquired(
                 counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls
             )
             if token is None:
                 continue
+            must_stall = False
             for each in range(chance.randint(1, MOST_OF_A_HOLD)):
-                stall_ms = chance.randint(*STALL_MS) if stalls and each == 1 else 0
+                stall_ms = chance.randint(*STALL_MS) if stalls and each == 0 else 0
                 answer = yield from _increment(counter, token, next(names), stall_ms)
                 if not answer.ok:
                     break
