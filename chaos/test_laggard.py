@@ -74,7 +74,7 @@ async def plain_copy(cluster, kv, leader, name):
 
 
 async def measure(cluster, progress):
-    leader = cluster.leader()
+    leader = cluster.wait_for_leader()
     name = next(each for each in cluster.names if each != leader)
     async with AsyncClient(cluster.nodes[leader].listen, timeout=30.0) as kv:
         writers = Writers(kv)

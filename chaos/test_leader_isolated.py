@@ -144,8 +144,7 @@ def test_leader_isolated(cluster, proxies, progress, tmp_path, kind):
 def scenario(cluster, proxies, progress, workload, kind):
     recorder = workload.recorder
     cluster.wait(lambda: workload.accepted_cas() >= 50, 60, "50 swaps on a healthy cluster")
-    leader = cluster.leader()
-    assert leader is not None
+    leader = cluster.wait_for_leader()
     majority = [name for name in cluster.names if name != leader]
     with cluster.client(leader) as client:
         lease_id = client.grant(LEASE_TTL_MS, CALL_SECONDS)
@@ -164,7 +163,7 @@ def scenario(cluster, proxies, progress, workload, kind):
         return workload.accepted_cas(majority) > before
 
     cluster.wait(goes_on, ELECTION_SECONDS, "the majority accepts a swap")
-    new_leader = cluster.leader(majority)
+    new_leader = cluster.wait_for_leader(majority)
     cluster.wait(
         lambda: workload.accepted_cas(majority) >= before + 100,
         60,
@@ -176,7 +175,8 @@ def scenario(cluster, proxies, progress, workload, kind):
     )
 
     # By now the old leader has stepped down: it proposes nothing, so nothing is unknown.
-    assert not cluster.statuses([leader])[leader].leads
+    with cluster.direct(leader) as client:
+        assert not client.status(CALL_SECONDS).leads
     outcomes = minority_refuses(cluster, recorder, leader, lease_id, number=2)
     progress(f"{leader} refuses: {outcomes}")
     assert all(outcome.startswith(Outcome.NOT_APPLIED) for outcome in outcomes.values())

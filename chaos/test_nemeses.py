@@ -219,16 +219,24 @@ def test_a_node_without_its_disk_rejoins_and_only_one_at_a_time(nodes):
     assert after.disk_id != before.disk_id
 
 
+def terms_of(nodes):
+    terms = set()
+    for name in nodes.names:
+        with nodes.direct(name) as client:
+            terms.add(client.status(CALL_S).term)
+    return terms
+
+
 def test_a_clock_jump_shows_in_the_log_and_changes_no_leader(nodes):
     lacking = wall_clock.lacking()
     if lacking is not None:
         pytest.skip(f"this machine lacks {lacking}")
-    terms = {each.term for each in nodes.statuses().values()}
+    terms = terms_of(nodes)
     by_s = 400 * 86_400
     year = str(time.gmtime(time.time() + by_s).tm_year)
     with injected(nodes, "clock-jump", node="leader", by_s=by_s) as fault:
         time.sleep(wall_clock.CACHE_SECONDS + 0.1)
-        assert {each.term for each in nodes.statuses().values()} == terms
+        assert terms_of(nodes) == terms
         (node,) = fault.affected
         with Client(nodes.endpoint(node), timeout=CALL_S) as kv:
             kv.transfer_leadership()  # so that it has something to say

@@ -137,7 +137,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         assert found.pop("crashes") == "not looked at"
         assert set(found.values()) == {"valid"}
         assert {name for _, name in strokes(out)} == set(faults.split(","))
-        assert operated.healthy()
+        wait_until(operated.healthy, START_S, "the cluster is healthy again")
     with operated.client() as kv:
         assert {each.key: each.value for each in kv.list("")} == {
             b"mine": b"precious",

@@ -159,7 +159,6 @@ Arguments = ParamSpec("Arguments")
 
 HEALTHY_SECONDS = 0.3
 """Time for which the workload runs before and after each fault."""
-ELECTION_SECONDS = 5.0
 
 Work = Callable[[AsyncClient, int, asyncio.Event], Awaitable[None]]
 """A worker function. It receives its client, its number and an event that tells it to stop."""
@@ -245,10 +244,12 @@ async def _strike(cluster: ChaosCluster) -> Faults:
     await asyncio.sleep(HEALTHY_SECONDS)
     stages.append(clock())
 
-    cut_off = await _leader(cluster, cluster.names)
+    cut_off = await asyncio.to_thread(cluster.wait_for_leader)
     links = [cluster.link(name) for name in around(cut_off, cluster.names)]
     await asyncio.to_thread(cluster.proxies.cut_silent, *links)
-    await _leader(cluster, [name for name in cluster.names if name != cut_off])
+    await asyncio.to_thread(
+        cluster.wait_for_leader, [name for name in cluster.names if name != cut_off]
+    )
     await asyncio.sleep(HEALTHY_SECONDS)
     stages.append(clock())
     await asyncio.to_thread(cluster.proxies.heal, *links)
@@ -256,24 +257,12 @@ async def _strike(cluster: ChaosCluster) -> Faults:
     stages.append(clock())
 
     await asyncio.sleep(HEALTHY_SECONDS)
-    killed = await _leader(cluster, cluster.names)
+    killed = await asyncio.to_thread(cluster.wait_for_leader)
     await asyncio.to_thread(cluster.kill, killed)
-    await _leader(cluster, [name for name in cluster.names if name != killed])
+    await asyncio.to_thread(
+        cluster.wait_for_leader, [name for name in cluster.names if name != killed]
+    )
     cluster.start(killed)
     await asyncio.sleep(HEALTHY_SECONDS)
     stages.append(clock())
     return Faults(cut_off, killed, tuple(b - a for a, b in pairwise(stages)))
-
-
-async def _leader(cluster: ChaosCluster, among: Sequence[str]) -> str:
-    """Wait until one of these nodes is the leader, and return its name."""
-    found: list[str] = []
-
-    def leads() -> bool:
-        leader = cluster.leader(among)
-        if leader is not None and leader in among:
-            found.append(leader)
-        return bool(found)
-
-    await asyncio.to_thread(cluster.wait, leads, ELECTION_SECONDS, "somebody leads")
-    return found[0]

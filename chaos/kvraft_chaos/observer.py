@@ -295,6 +295,19 @@ class ObservedCluster(Target):
         leading = [each for each in self.statuses(among).values() if each.leads]
         return max(leading, key=lambda each: each.term).node if leading else None
 
+    def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
+        """Wait until one of these nodes claims leadership, and return its name."""
+        leader: str | None = None
+
+        def leads() -> bool:
+            nonlocal leader
+            leader = self.leader(among)
+            return leader is not None
+
+        self.wait(leads, READY_SECONDS, "somebody leads")
+        assert leader is not None
+        return leader
+
     def wait_ready(self, within_s: float = READY_SECONDS) -> float:
         """Wait until all running nodes follow one leader; return the seconds it took."""
 

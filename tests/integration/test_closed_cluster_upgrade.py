@@ -107,7 +107,7 @@ class Site:
         self.client(machine.endpoint, **self.credentials["token"]).get("app/k")
 
     def versions(self) -> set[int | None]:
-        return {each.command_version for each in self.admin.status()}
+        return {each.command_version for each in self.admin.status(timeout=LIMIT_S)}
 
     def check_rights(self, name: str) -> None:
         def probe(credential: dict[str, object]) -> Rights | None:

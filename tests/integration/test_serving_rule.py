@@ -192,7 +192,7 @@ def test_a_crash_that_loses_the_commit_index_does_not_reopen_a_node(machines):
 def test_a_member_that_has_missed_the_switch_is_named_until_it_returns(machines):
     start_with_a_key(machines)
     with machines["n1"].client() as kv:
-        leader = machines[kv.status()[0].leader]
+        leader = machines[until(lambda: kv.status()[0].leader, LIMIT_S)]
     absent = next(each for each in machines.values() if each is not leader)
     admin = add_admin(leader)
     absent.process.send_signal(signal.SIGSTOP)
