@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext
 from typing import NamedTuple
 
 from benchmarks.at_scale import leases, overload, watches
@@ -29,15 +28,12 @@ class Load(NamedTuple):
     """The command-line options that `measure` takes as keyword arguments."""
     is_concurrent: bool = False
     """Whether the stores run at the same time, because the load measures no rate or duration."""
-    machine: Callable[[], AbstractContextManager[None]] = nullcontext
 
 
 LOADS = {
     "watches": Load(watches.run, ("count",)),
     "leases": Load(leases.through_kills, ("count", "seconds"), is_concurrent=True),
-    "busy": Load(
-        leases.beside_writer, ("count", "seconds"), is_concurrent=True, machine=leases.busy_machine
-    ),
+    "busy": Load(leases.on_busy_machine, ("count", "seconds")),
     "overload": Load(overload.run, ("seconds",)),
 }
 _PYTEST = ("pytest", "-s", "-m", "long")
@@ -97,7 +93,7 @@ def _compare(name: str, stores: Mapping[str, Starter], sizes: Mapping[str, int])
             return []
 
     build(LOAD_SOURCES)
-    with load.machine(), ThreadPoolExecutor(len(stores) if load.is_concurrent else 1) as pool:
+    with ThreadPoolExecutor(len(stores) if load.is_concurrent else 1) as pool:
         measured = zip(stores, pool.map(measure, stores), strict=True)
         results = {store_name: figures for store_name, figures in measured if figures}
     show(name, results)

@@ -48,12 +48,13 @@ def through_kills(store: Store, count: int = MANY, seconds: int = MANY_S) -> lis
     ]
 
 
-def beside_writer(store: Store, count: int = SHORT, seconds: int = SHORT_S) -> list[Figure]:
-    """Hold `count` leases for `seconds`, while another client writes at a steady rate."""
-    store.ask("start_writer", rate=WRITES_PER_S, timeout=WRITE_TIMEOUT_S)
+def on_busy_machine(store: Store, count: int = SHORT, seconds: int = SHORT_S) -> list[Figure]:
+    """Hold `count` leases for `seconds`, beside a steady writer and processes that never wait."""
     _grant(store, count, SHORT_TTL_S)
-    keepalive_us = _keepalive_us(store, seconds)
-    puts = store.ask("stop_writer")
+    with _busy_processes():
+        store.ask("start_writer", rate=WRITES_PER_S, timeout=WRITE_TIMEOUT_S)
+        keepalive_us = _keepalive_us(store, seconds)
+        puts = store.ask("stop_writer")
     return [
         Figure(f"leases with a TTL of {SHORT_TTL_S} s, for {seconds} s", count),
         Figure("keepalive with its share of the puts, µs of all nodes", keepalive_us),
@@ -82,7 +83,7 @@ def _keepalive_us(store: Store, seconds: float) -> float:
 
 
 @contextmanager
-def busy_machine() -> Iterator[None]:
+def _busy_processes() -> Iterator[None]:
     """Run processes that never wait. Each has its own session, and so the same share as a node."""
     with ExitStack() as stack:
         for _ in range(BUSY_PROCESSES):

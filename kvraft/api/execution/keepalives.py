@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from itertools import takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -115,7 +114,8 @@ class KeepAliveStream:
 
     def _submit(self, requests: list[Any]) -> None:
         """Start one call for some requests, or one for each if an ID is invalid."""
-        readable = list(takewhile(lambda each: not isinstance(each, Unreadable), requests))
+        kinds = list(map(type, requests))
+        readable = requests[: kinds.index(Unreadable)] if Unreadable in kinds else requests
         lease_ids = list(map(attrgetter(self._messages.lease_field), readable))
         self._in_flight += len(lease_ids)
         if len(lease_ids) > 1 and min(lease_ids) > 0 and self._calls.gateway.merges_keepalives:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Self
@@ -269,11 +269,11 @@ class _DataCall(_Call):
 
     __slots__ = ("_call", "_request", "_request_bytes", "_request_context")
 
-    def on_message(self, data: bytes) -> None:
+    def on_messages(self, messages: Sequence[bytes]) -> None:
         if not self._has_request:  # like grpcio, ignore further messages
-            self._request: Any = data
-            self._has_request, self._request_bytes = True, len(data)
-            self._router.starter.add(self, len(data))
+            self._request: Any = messages[0]
+            self._has_request, self._request_bytes = True, len(self._request)
+            self._router.starter.add(self, self._request_bytes)
 
     def decode(self) -> None:
         data, self._request = self._request, None
@@ -349,29 +349,31 @@ class _TaskCall(_Call, Bursts):
         if stream.deadline is not None:
             self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
 
-    def on_message(self, data: bytes) -> None:
-        if (starter := self._router.starter).waiting:
-            starter.start()  # the message may release the lock of an earlier write
-        if self._method.renews and self._arrival is None and len(data) <= KEEPALIVE_BYTES:
+    def on_messages(self, messages: Sequence[bytes]) -> None:
+        router, count, size = self._router, len(messages), sum(map(len, messages))
+        if router.starter.waiting:
+            router.starter.start()  # a message may release the lock of an earlier write
+        waiting = count - (self._arrival is not None)  # a handler that waits gets the first one
+        if self._method.renews and waiting and size <= KEEPALIVE_BYTES * count:
             self._caller.renews = True
-            self._router.shedder.keepalives += 1
-            self._router.scheduler.reserve(KEEPALIVE_S)
+            router.shedder.keepalives += waiting
+            router.scheduler.reserve(KEEPALIVE_S * waiting + MESSAGE_S * (count - waiting))
         else:
-            self._router.scheduler.reserve(min(MESSAGE_S + BYTE_S * len(data), MESSAGE_MAX_S))
+            router.scheduler.reserve(min(MESSAGE_S * count + BYTE_S * size, MESSAGE_MAX_S * count))
         if self._method.streams_requests:
             self._has_request = True
-            self._stream.retain(len(data) + MESSAGE_OVERHEAD_BYTES)
-            if self._arrival is None:
+            self._stream.retain(size + MESSAGE_OVERHEAD_BYTES * count)
+            if waiting:
                 self._stream.pause()
-            self._enqueue(data)
+            self._enqueue(messages)
         elif not self._is_started:
-            if len(data) > SMALL_REQUEST_BYTES:
+            if len(data := messages[0]) > SMALL_REQUEST_BYTES:
                 self._stream.retain(len(data))
             self.start(self._method.decode(data))
 
     def on_request_end(self) -> None:
         if self._method.streams_requests:
-            self._enqueue(None)
+            self._enqueue((None,))
         super().on_request_end()
 
     def respond(self) -> None:
@@ -429,8 +431,8 @@ class _TaskCall(_Call, Bursts):
         if self._stream.has_ended or scheduler.should_yield():
             await scheduler.turn()  # also delivers the cancellation of an ended call
 
-    def _enqueue(self, data: bytes | None) -> None:
-        self._requests.append(data)
+    def _enqueue(self, messages: Sequence[bytes | None]) -> None:
+        self._requests += messages
         arrival, self._arrival = self._arrival, None
         if arrival is not None and not arrival.done():
             arrival.set_result(None)
@@ -449,7 +451,8 @@ class _TaskCall(_Call, Bursts):
             size += len(data)
         if taken:
             self._stream.retain(-size - MESSAGE_OVERHEAD_BYTES * len(taken))
-        return list(map(self._method.decode, taken))
+        decoded = {data: self._method.decode(data) for data in set(taken)}  # clients repeat them
+        return list(map(decoded.__getitem__, taken))
 
     async def __anext__(self) -> Any:
         requests = self._requests

@@ -138,14 +138,25 @@ class Engine:
         except NGH2Error:
             return False
 
-    def _report(self, events: Events) -> None:
+    def _report(self, events: Events) -> None:  # noqa: C901 - the hot path
+        """Report the events. A stream's consecutive DATA frames are reported as one, because
+        grpc-go sends each small message in a frame of its own.
+        """
         event: Any  # comparing the exact types is faster than a `match` statement
+        parts: list[bytes] = []
+        stream_id = 0
         for event in self._session.events():
             kind = type(event)
+            if parts and (kind is not DataReceived or event.stream_id != stream_id):
+                events.on_data(stream_id, b"".join(parts))
+                parts.clear()
             if kind is DataReceived:
-                events.on_data(event.stream_id, event.data)
+                stream_id = event.stream_id
+                parts.append(event.data)
                 if event.end_stream:
-                    events.on_request_end(event.stream_id)
+                    events.on_data(stream_id, b"".join(parts))
+                    parts.clear()
+                    events.on_request_end(stream_id)
             elif kind is RequestReceived:
                 events.on_request(event.stream_id, event.headers, has_body=not event.end_stream)
                 if event.end_stream:
@@ -158,6 +169,8 @@ class Engine:
                 events.on_ping()
             elif kind is not WindowUpdated:
                 self._report_other(event, events)
+        if parts:
+            events.on_data(stream_id, b"".join(parts))
 
     def _report_reset(self, event: StreamClosed, events: Events) -> None:
         if event.stream_id != self._reset_by_client:

@@ -5,6 +5,7 @@ status by INTERNAL. The caller then cannot know that its request was not applied
 """
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 from kvraft.api.common.errors import Status
@@ -27,8 +28,8 @@ class PendingError:
         self._latest = loop.time() + LONGEST_S
         self._timer = loop.call_later(wait_s, stream.end, status)
 
-    def on_message(self, data: bytes) -> None:
-        del data
+    def on_messages(self, messages: Sequence[bytes]) -> None:
+        del messages
         self._timer.cancel()
         when = min(self._loop.time() + SILENCE_S, self._latest)
         self._timer = self._loop.call_at(when, self._stream.end, self._status)

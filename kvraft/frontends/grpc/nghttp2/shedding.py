@@ -6,7 +6,7 @@ read ahead of their parsing, and note when each part of their input arrived.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 from math import inf
 from typing import Final, Protocol
@@ -159,7 +159,7 @@ class _Rejected:
     def __init__(self, stream: Stream, status: Status) -> None:
         self._stream, self._status = stream, status
 
-    def on_message(self, data: bytes) -> None:
+    def on_messages(self, messages: Sequence[bytes]) -> None:
         pass
 
     def on_request_end(self) -> None:

@@ -53,7 +53,8 @@ class Rules(NamedTuple):
 class Call(Protocol):
     """The receiver of a stream's messages."""
 
-    def on_message(self, data: bytes) -> None: ...
+    def on_messages(self, messages: Sequence[bytes]) -> None:
+        """Accept one or more messages that have arrived together."""
 
     def on_request_end(self) -> None: ...
 
@@ -170,7 +171,7 @@ class Stream:
         if self.reservation is not None:
             self.reservation.add(size)
         if self._partial is None and size >= 5 and _PREFIX.unpack_from(data) == (0, size - 5):
-            call.on_message(data[5:])
+            call.on_messages((data[5:],))
         elif data:
             self._reassemble(data)
 
@@ -185,13 +186,12 @@ class Stream:
                 self.end(self.rules.sizes.request_status(size))
             elif len(partial) < 5 + size:
                 break
-            else:
-                message = bytes(memoryview(partial)[5 : 5 + size])
+            elif is_compressed:
+                packed = bytes(memoryview(partial)[5 : 5 + size])
                 del partial[: 5 + size]
-                if is_compressed:
-                    self._unpack(call, message)
-                else:
-                    call.on_message(message)
+                self._unpack(call, packed)
+            else:
+                call.on_messages(_take_messages(partial, self.rules.sizes.receive_bytes))
         if not partial:
             self._partial = None
         self._record()
@@ -204,7 +204,7 @@ class Stream:
             return
         if self.reservation is not None:
             self.reservation.add(len(message))
-        call.on_message(message)
+        call.on_messages((message,))
 
     def receive_end(self) -> None:
         self.is_request_complete = True
@@ -420,6 +420,20 @@ class Stream:
         output = self.unsent and max(self.unsent, self._largest)  # a message is freed as a whole
         size = len(self._partial or b"") + self.retained + output
         self._link.budget.record(self, size and size + STREAM_BYTES)
+
+
+def _take_messages(data: bytearray, limit: int) -> list[bytes]:
+    """Remove the first messages, up to one that is incomplete, compressed or too large."""
+    messages, at, end = [], 0, len(data)
+    with memoryview(data) as view:
+        while (start := at + 5) <= end:
+            is_compressed, size = _PREFIX.unpack_from(view, at)
+            if is_compressed or size > limit or start + size > end:
+                break
+            at = start + size
+            messages.append(bytes(view[start:at]))
+    del data[:at]
+    return messages
 
 
 def _trailers_of(status: Status) -> Headers:
