@@ -102,7 +102,7 @@ class ReplicaLimits:
     """
     retry_overload_requests: int = 1_024
     """Maximum number of writes of etcd clients that wait on a node during a lasting overload.
-    Further writes fail at once with OVERLOAD.
+    Further writes fail at once with OVERLOAD, as do those that would wait for half their timeout.
     """
     node_sessions: int = 16
     """Maximum number of sessions that a node holds for the writes of etcd clients. Each session

@@ -48,10 +48,19 @@ SESSION_CLOSE_S: Final = 0.5
 """Deadline for closing a session. A shutdown waits this long at most, and a session that stays
 open expires by itself.
 """
-LEAST_WINDOW, WINDOW_GROWTH = 64, 1 / 16
-"""While the leader is overloaded, a node keeps at least this many writes in flight, and each
-completed write raises the number by this much.
+LEAST_WINDOW, WINDOW_GROWTH, WINDOW_KEPT = 64, 32, 0.75
+"""While the leader is overloaded, a node keeps at least this many writes in flight. The number
+grows by a constant for each window of completed writes, and a rejection leaves a fraction of it. As
+in TCP's congestion control, the windows of all nodes therefore approach the same size.
 """
+CALM_S: Final = 1.0
+"""An overload ends when no write has waited for this long. The queue can run empty during an
+overload, and the writes after that must not be accepted as a new burst.
+"""
+RATE_S: Final = 2.0
+"""Time over which a node averages the rate at which its writes complete."""
+ANSWER_S: Final = 1.0
+"""Time that an overloaded cluster needs to answer a write that the leader accepts."""
 _OVERLOADED: Final = RequestFailure(
     Reason.OVERLOAD,
     Outcome.NOT_APPLIED,
@@ -71,6 +80,18 @@ class Attempts(Submitter, Protocol):
 class Cancellable(Protocol):
     def cancel(self) -> None:
         """Make no further attempt, and never call the callback. An attempt in flight continues."""
+
+
+class _Rate:
+    """The rate at which a node's writes complete, mostly over the last `RATE_S`."""
+
+    def __init__(self, now: float = 0.0) -> None:
+        self.count, self.per_second, self._since = 0.0, inf, now
+
+    def update(self, now: float) -> None:
+        self.per_second = self.count / (now - self._since)
+        if now - self._since > RATE_S:
+            self.count, self._since = self.per_second * RATE_S, now - RATE_S
 
 
 class Retries:
@@ -102,6 +123,7 @@ class Retries:
         """The most attempts in flight for which the leader had room, while writes are waiting."""
         self._overloaded_at = inf
         """When the leader first rejected one of the waiting writes for lack of room."""
+        self._calm_at, self._rate = -inf, _Rate()
         self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
@@ -119,7 +141,7 @@ class Retries:
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                if self.is_overloaded() and not _may_release(command):
+                if self.is_overloaded(deadline - self.node.now()) and not _may_release(command):
                     request.give_up(_OVERLOADED)
                 else:
                     request.wait(None, first=False)
@@ -133,22 +155,31 @@ class Retries:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
 
-    def is_overloaded(self) -> bool:
-        """Return whether new writes are rejected, because they would only wait and time out."""
-        limits = self._limits
-        return (
-            len(self.writes.waiting) >= limits.retry_overload_requests
-            and (self.node.now() - self._overloaded_at) * 1000 >= limits.retry_burst_ms
-        )
+    def is_overloaded(self, left_s: float, coming: int = 0) -> bool:
+        """Return whether to reject a new write, because it would only wait and time out.
+
+        The write has `left_s` until its deadline, and `coming` others will be submitted before it.
+        """
+        if not (self.writes.waiting and self._has_overload_lasted(self.node.now())):
+            return False
+        waiting = len(self.writes.waiting) + coming
+        is_full = waiting >= self._limits.retry_overload_requests
+        return is_full or waiting + self.in_flight > self._rate.per_second * left_s / 2
+
+    def _has_overload_lasted(self, now: float) -> bool:
+        return (now - self._overloaded_at) * 1000 >= self._limits.retry_burst_ms
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
         """Adapt the window to an attempt's outcome, because rejected attempts cost time too."""
         self.in_flight -= 1
         if not isinstance(outcome, RequestFailure):
-            self._window += WINDOW_GROWTH
+            self._window += WINDOW_GROWTH / self._window
+            self._rate.count += 1
         elif outcome.reason is Reason.OVERLOAD:
-            self._window = max(self.in_flight, LEAST_WINDOW)
-            self._overloaded_at = min(self._overloaded_at, self.node.now())
+            self._window = max(min(self._window, self.in_flight * WINDOW_KEPT), LEAST_WINDOW)
+            if self._overloaded_at == inf:
+                self._overloaded_at = self.node.now()
+                self._rate = _Rate(self._overloaded_at)
         elif outcome.reason is not Reason.DEADLINE:  # writes must outlast an election
             self._window = self._overloaded_at = inf
 
@@ -174,14 +205,21 @@ class Retries:
 
     def tick(self, now: float) -> None:
         """Attempt the waiting requests, fail the overdue ones, and close idle sessions."""
+        if self._has_overload_lasted(now):  # a rejection tells a client more than a timeout does
+            self._rate.update(now)
+            self.writes.reject_too_late(now, _OVERLOADED)
         if self.others.step(now) | self.writes.step(now, self._window - self.in_flight):
             self._wake()
-        if not self.writes.waiting:
-            self._window = self._overloaded_at = inf
+        if self.writes.waiting:
+            self._calm_at = now + CALM_S
+        else:
+            if now >= self._calm_at:
+                self._window = self._overloaded_at = inf
             idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
             for session_id in self.sessions.take_idle(now, idle_s):
                 self._close(session_id, now + SESSION_CLOSE_S)
-        if self.writes.waiting or self.others.waiting or self._stopping:
+        is_waiting = self.writes.waiting or self.others.waiting
+        if is_waiting or self._stopping or self._overloaded_at < inf:
             self.due_at = -inf
         else:
             self.due_at = now + SESSION_POLL_S if self.sessions else inf
@@ -229,7 +267,7 @@ _WRITES: Final = Mutation | Request
 class _Read:
     __slots__ = ("_done", "_reads", "_retries", "deadline")
 
-    size, is_followed_up = 0, False
+    size, is_followed_up, last_chance = 0, False, inf
 
     def __init__(self, retries: Retries, deadline: float, done: BarrierDone, reads: int) -> None:
         self._retries, self.deadline, self._done, self._reads = retries, deadline, done, reads
@@ -250,12 +288,21 @@ class _Read:
 class _Command:
     """A command without a request ID. Only a keepalive is repeated after an unknown outcome."""
 
-    __slots__ = ("_command", "_done", "_identity", "_retries", "deadline", "is_followed_up", "size")
+    __slots__ = (
+        "_command",
+        "_done",
+        "_identity",
+        "_retries",
+        "deadline",
+        "is_followed_up",
+        "last_chance",
+        "size",
+    )
 
     def __init__(self, retries: Retries, command: Command, deadline: float, done: Done) -> None:
         self._retries, self._command, self.deadline = retries, command, deadline
         self._done: Done | None = done
-        self.size, self.is_followed_up = 0, False
+        self.size, self.is_followed_up, self.last_chance = 0, False, inf
         self._identity: SessionRequestId | None = None
         """The request ID of the attempt that is in flight or has an unknown outcome."""
 
@@ -272,7 +319,12 @@ class _Command:
         elif not self.size and (refused := retries.validate(self._command)) is not None:
             self._finish(Answer(refused, machine.revision, machine.index))
         else:
-            self.size = self.size or len(encode_command(self._command))
+            if not self.size:
+                self.size = len(encode_command(self._command))
+                halfway = (retries.node.now() + self.deadline) / 2
+                self.last_chance = max(self.deadline - ANSWER_S, halfway)
+            if self.is_followed_up or _may_release(self._command):
+                self.last_chance = inf
             retries.queue(self._queue(), self, cause, first=first)
 
     def give_up(self, failure: RequestFailure) -> None:

@@ -23,6 +23,8 @@ class Retried(Protocol):
     """Whether the request completes earlier work, such as an attempt with an unknown outcome. Such
     a request may wait in a full queue, and continues during a shutdown.
     """
+    last_chance: float
+    """The time after which an overloaded cluster would answer an attempt too late."""
 
     def attempt(self) -> None: ...
 
@@ -98,6 +100,12 @@ class RetryQueue:
                 most -= 1
                 request.attempt()
         return False
+
+    def reject_too_late(self, now: float, failure: RequestFailure) -> None:
+        """Fail the next requests, as far as they have missed their last chance."""
+        while self.waiting and (request := next(iter(self.waiting))).last_chance <= now:
+            self.remove(request)
+            request.give_up(failure)
 
     def reject(self, failure: RequestFailure, *, keep_follow_ups: bool) -> None:
         """Fail the waiting requests with `failure`."""

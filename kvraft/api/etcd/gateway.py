@@ -99,8 +99,9 @@ class EtcdGateway(Gateway):
 
         return handle
 
-    def rejects_writes(self) -> bool:
-        return self._retries.is_overloaded()
+    def rejects_write(self, left_s: float, coming: int) -> bool:
+        # The node's own deadline for a call is somewhat earlier than the client's.
+        return self._retries.is_overloaded(left_s * 0.9, coming)
 
     def stop(self, reason: CallError) -> None:
         """Fail the calls that still wait for a leader, because the node is about to exit."""

@@ -307,8 +307,12 @@ class Gateway:
         """The error with which an overloaded node rejects new commands; None if not overloaded."""
         return self._node.overloaded
 
-    def rejects_writes(self) -> bool:
-        """Return whether this API's next write is certain to fail with OVERLOAD."""
+    def rejects_write(self, left_s: float, coming: int) -> bool:
+        """Return whether a write of this API would fail with OVERLOAD.
+
+        The write has `left_s` until its deadline, and `coming` calls will be started before it.
+        """
+        del left_s, coming
         return False
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:

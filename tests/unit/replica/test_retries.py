@@ -403,14 +403,27 @@ def overloaded(warm_follower):
     return follower, requests[:100], outcomes
 
 
+def complete(follower, requests, count):
+    """Answer `count` writes within a few milliseconds, beginning with the given ones."""
+    for _ in range(count):
+        reply(
+            follower, requests.pop() if requests else forwarded(follower), UpdateResult(None, None)
+        )
+        follower.tick(1e-5)
+
+
 def test_rejected_writes_are_sent_again_only_as_fast_as_others_complete(overloaded):
     follower, accepted, _ = overloaded
     follower.tick(0.2)
     assert follower.consensus.sent == []
-    for request in accepted[:32]:
+    for request in accepted[:25]:
         reply(follower, request, UpdateResult(None, None))
     follower.tick(0.02)
-    assert len(follower.consensus.sent) == 34
+    assert len(follower.consensus.sent) == 11, "the window has shrunk to 75, and grown a little"
+    for request in accepted[25:50]:
+        reply(follower, request, UpdateResult(None, None))
+    follower.tick(0.02)
+    assert len(follower.consensus.sent) == 11 + 25 + 8
 
 
 def test_a_lasting_overload_rejects_new_writes_at_once_but_keeps_the_waiting_ones(overloaded):
@@ -420,10 +433,32 @@ def test_a_lasting_overload_rejects_new_writes_at_once_but_keeps_the_waiting_one
     follower.tick(0.2)
     assert failure(start(follower, PUT)) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
     assert not any(outcomes)
-    for request in accepted:
-        reply(follower, request, UpdateResult(None, None))
-    follower.tick(0.02)
-    assert start(follower, PUT) == []
+    complete(follower, accepted, 600)
+    assert follower.replica.retries.writes.waiting
+    assert not follower.replica.retries.is_overloaded(left_s=30.0)
+
+
+def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_timeout(overloaded):
+    follower, accepted, _ = overloaded
+    follower.tick(2.1)
+    complete(follower, accepted, 600)  # the other 600 then take about two seconds
+    retries = follower.replica.retries
+    assert not retries.is_overloaded(left_s=6.0)
+    assert retries.is_overloaded(left_s=3.0)
+    assert retries.is_overloaded(left_s=6.0, coming=400)
+
+
+@pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (1.1, False)])
+def test_an_overload_ends_only_when_the_queue_stays_empty(overloaded, calm_s, is_rejected):
+    follower, accepted, _ = overloaded
+    follower.tick(2.1)
+    complete(follower, accepted, 1_200)
+    follower.tick(calm_s)
+    for _ in range(1_100):
+        start(follower, PUT)
+    for request in [forwarded(follower) for _ in range(1_100)]:
+        reply(follower, request, FULL)
+    assert bool(start(follower, PUT)) is is_rejected
 
 
 @pytest.mark.parametrize("command", [LeaseRevoke(7), EtcdDelete(b"lock/7")])
@@ -431,6 +466,20 @@ def test_a_lasting_overload_still_queues_the_end_of_a_lock(overloaded, command):
     follower, _, _ = overloaded
     follower.tick(2.1)
     assert start(follower, command) == []
+
+
+def test_a_lasting_overload_rejects_the_waiting_writes_before_they_time_out(overloaded):
+    follower, _, outcomes = overloaded
+    release, left_s = (
+        start(follower, EtcdDelete(b"lock/7")),
+        follower.deadline - follower.replica.now(),
+    )
+    follower.tick(left_s - 1.1)
+    assert not any(outcomes)
+    follower.tick(0.2)
+    rejected = [failure(each) for each in outcomes if each]
+    assert rejected == [(Reason.OVERLOAD, Outcome.NOT_APPLIED)] * 1_100
+    assert release == []
 
 
 def test_an_election_ends_an_overload(overloaded):

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, Final, Self
 
 from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
@@ -162,7 +163,9 @@ class Router:
         assert method.data is not None, "only single writes are shed"
         caller.writes = True
         is_late = self.shedder.is_late(arrival, stream.deadline)
-        if is_shed := is_late or method.data.gateway.rejects_writes():
+        left_s = inf if stream.deadline is None else stream.deadline - self.loop.time()
+        coming = len(self.starter.waiting)
+        if is_shed := is_late or method.data.gateway.rejects_write(left_s, coming):
             self.shedder.reject(stream, method)
         return is_shed
 

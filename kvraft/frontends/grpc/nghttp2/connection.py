@@ -420,6 +420,11 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self.flush_soon()
 
+    def answer_promptly(self) -> None:
+        self.send()
+        if self._ready:
+            self._flusher.flush_soon(self, is_heavy=False)
+
     def end_lingering(self) -> None:
         if self._is_lingering:
             self.flush_soon()

@@ -15,7 +15,8 @@ from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.nghttp2.engine import Headers
+from kvraft.frontends.grpc.nghttp2.stream import Stream, refusal
 from kvraft.frontends.metadata import status_for
 from kvraft.scheduler import Job, Priority
 
@@ -37,8 +38,12 @@ class Backlogged(Protocol):
     def parse_arrived_before(self, time: float) -> bool:
         """Parse one slice of the waiting input. Return False if none arrived before `time`."""
 
-    def send(self) -> None:
-        """Send the queued output."""
+    def answer_promptly(self) -> None:
+        """Send the queued output now, and the responses that are ready as a light client's.
+
+        They would otherwise wait behind the input of all heavy connections, and the node would
+        answer the calls that it has accepted only after their timeouts.
+        """
 
 
 class Shedder:
@@ -64,7 +69,7 @@ class Shedder:
         self._draining = Job(services.gateway.scheduler, Priority.CONSENSUS, self._drain)
         text = "this node receives more writes than the cluster can serve; send fewer at a time"
         self._error = CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text)
-        self._statuses: dict[Method, Status] = {}
+        self._refusals: dict[Method, tuple[Status, Headers]] = {}
 
     @property
     def has_room(self) -> bool:
@@ -120,10 +125,11 @@ class Shedder:
 
     def reject(self, stream: Stream, method: Method) -> None:
         """Fail a new call with OVERLOAD when its request is complete."""
-        if (status := self._statuses.get(method)) is None:
-            status = self._statuses[method] = status_for(self._services, method, self._error)
+        if method not in self._refusals:
+            status = status_for(self._services, method, self._error)
+            self._refusals[method] = status, refusal(status)
         self._services.traffic.refused(self._error)
-        stream.call = _Rejected(stream, status)
+        stream.call = _Rejected(stream, *self._refusals[method])
         self._rejected, self._is_rejecting = self._rejected + 1, True
         self._draining.wake()
 
@@ -135,14 +141,14 @@ class Shedder:
         is_rejecting, self._is_rejecting = self._is_rejecting, False
         chosen = (each for each in self._waiting if is_rejecting or each in self._renewing)
         for connection in list(islice(chosen, SLICES_AT_ONCE)):
-            rejected, cheap = self._rejected, -1
+            cheap = -1
             while cheap < self._cheap() and slices < SLICES_AT_ONCE:
                 if self.requests >= requests or self.keepalives >= keepalives:
                     break
                 cheap = self._cheap()
                 slices += connection.parse_arrived_before(late)
-            if self._rejected > rejected:
-                connection.send()
+            if is_rejecting:
+                connection.answer_promptly()
         if self._renewing:
             self._draining.wake_in(self._wait_s)
         return self._cheap() > began
@@ -154,16 +160,16 @@ class Shedder:
 class _Rejected:
     """Waits for the end of a request. An earlier status would need a reset of the stream too."""
 
-    __slots__ = ("_status", "_stream")
+    __slots__ = ("_response", "_status", "_stream")
 
-    def __init__(self, stream: Stream, status: Status) -> None:
-        self._stream, self._status = stream, status
+    def __init__(self, stream: Stream, status: Status, response: Headers) -> None:
+        self._stream, self._status, self._response = stream, status, response
 
     def on_messages(self, messages: Sequence[bytes]) -> None:
         pass
 
     def on_request_end(self) -> None:
-        self._stream.end(self._status)
+        self._stream.refuse(self._response)
 
     def respond(self) -> None:
         raise AssertionError("a rejected call has no response")

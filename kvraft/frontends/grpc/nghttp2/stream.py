@@ -333,9 +333,7 @@ class Stream:
         if self.has_headers:
             link.engine.send_trailers(self.id, trailers)
         else:
-            http = (b":status", b"415" if status is NOT_GRPC else b"200")
-            headers = (http, _CONTENT_TYPE, _ACCEPTED_ENCODINGS, *trailers)
-            link.engine.send_headers(self.id, headers, is_last=True)
+            link.engine.send_headers(self.id, _only_headers(status, trailers), is_last=True)
         if not self.is_request_complete:
             link.reset_after_status(self)
         link.flush_soon()
@@ -343,6 +341,12 @@ class Stream:
         if status is not None and (size := sum(len(value) for _, value in trailers)) > STREAM_BYTES:
             self.retained = size
             self._record()
+
+    def refuse(self, response: Headers) -> None:
+        """End a call whose request is complete with the result of `refusal`, more cheaply."""
+        self._link.engine.send_headers(self.id, response, is_last=True)
+        self._link.flush_soon()
+        self._stop_call()
 
     # -- Ending the call early
 
@@ -434,6 +438,16 @@ def _take_messages(data: bytearray, limit: int) -> list[bytes]:
             messages.append(bytes(view[start:at]))
     del data[:at]
     return messages
+
+
+def refusal(status: Status) -> Headers:
+    """Encode the whole response to a call that fails before it has sent anything."""
+    return _only_headers(status, _trailers_of(status))
+
+
+def _only_headers(status: Status | None, trailers: Headers) -> Headers:
+    http = (b":status", b"415" if status is NOT_GRPC else b"200")
+    return (http, _CONTENT_TYPE, _ACCEPTED_ENCODINGS, *trailers)
 
 
 def _trailers_of(status: Status) -> Headers:

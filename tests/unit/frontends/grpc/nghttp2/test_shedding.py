@@ -1,11 +1,14 @@
 """A node that cannot keep up with its input rejects late writes, and serves everything else."""
 
+from itertools import count
+
 import pytest
 import raw_http2 as h2
 from frontend_node import serving
 
 from kvraft.core.commands import LeaseGrant, Put
 from kvraft.etcd import kv_pb2 as etcd_pb2
+from kvraft.frontends.grpc.nghttp2 import shedding
 from kvraft.frontends.grpc.nghttp2.shedding import Shedder
 from kvraft.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
@@ -45,12 +48,51 @@ async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(
 
 async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
     async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
-        served.node.retries.is_overloaded = lambda: True
+        served.node.retries.is_overloaded = lambda *_: True
         client = await served.connect()
         client.send(h2.call(1, "/etcdserverpb.KV/Put", etcd_pb2.PutRequest(key=b"k")))
         reply = await client.reply(1)
         assert (reply.status, reply.fields["grpc-message"]) == (8, "etcdserver: too many requests")
         assert served.node.submitted == []
+
+
+async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time(monkeypatch):
+    monkeypatch.setattr(shedding, "SLICES_AT_ONCE", 1)
+    async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
+        shedder, heavy = served.router.shedder, served.node.scheduler._classes[Priority.HEAVY]
+        numbers = count()
+
+        def is_late(*_):
+            heavy.is_resting |= (number := next(numbers)) == 100
+            return number not in range(100, 112)
+
+        shedder.is_late = is_late
+        client = await served.connect()
+        client.send(*(h2.call(n, "KVService/Put", PUT) for n in STREAMS))
+        reply = await client.reply(STREAMS[100])
+        heavy.is_resting = False
+        assert reply.status == 0
+
+
+async def test_the_frames_of_two_streams_keep_their_messages_apart():
+    async with serving() as served:
+        for lease_id in (7, 300):
+            served.node.apply(LeaseGrant(60_000, lease_id))
+        small, large = (h2.message(lease_pb2.KeepAliveRequest(lease_id=n)) for n in (7, 300))
+        client = await served.connect()
+        client.send(
+            *(h2.headers(stream, "LeaseService/KeepAlive") for stream in (1, 3)),
+            *(h2.data(1, part) for part in (small, large, small[:3])),
+            h2.data(3, large) * 2,
+            h2.data(1, small[3:]),
+            h2.data(1, large, end=True),
+            h2.data(3, small, end=True),
+        )
+        for stream, lease_ids in {1: [7, 300, 7, 300], 3: [300, 300, 7]}.items():
+            responses = map(
+                lease_pb2.KeepAliveResponse.FromString, (await client.reply(stream)).messages
+            )
+            assert [each.lease_id for each in responses] == lease_ids
 
 
 @pytest.mark.parametrize(
