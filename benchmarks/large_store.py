@@ -6,7 +6,6 @@ reported.
 
 import argparse
 import os
-import shutil
 import sys
 import threading
 import time
@@ -14,25 +13,19 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
-from pathlib import Path
 from statistics import quantiles
 
 import grpc
 
-from benchmarks.large_store_clusters import (
-    CALL_S,
-    NODES,
-    Cluster,
-    connect,
-    etcd_cluster,
-    kvraft_cluster,
-)
+from benchmarks.clusters import CALL_S, NODES, Cluster, connect, etcd_cluster, kvraft_cluster
 from benchmarks.peers import etcd
 from benchmarks.process import memory_mib
 from benchmarks.sizes import positive
 from kvraft.cli.admin.local_cluster import ClusterError
 from kvraft.etcd import kv_pb2, kv_pb2_grpc
 
+QUOTA_MIB = 2048
+"""etcd's default quota. With it, kvraft's history keeps the events of a million new keys."""
 TXN_KEYS, TXN_BYTES = 125, 512 << 10
 """The size of the transactions that fill the store. etcd allows 128 operations."""
 FILLERS, WRITERS = 4, 8
@@ -186,12 +179,14 @@ def main(arguments: list[str] | None = None) -> int:
         parser.add_argument(option, type=positive, default=default, metavar="N", help=text)
     options = parser.parse_args(arguments)
     binary = etcd.find_etcd()
-    etcdctl = binary and (shutil.which("etcdctl", path=Path(binary).parent))
-    if not (binary and etcdctl):
+    if not (binary and etcd.find_etcdctl()):
         parser.error("etcd and etcdctl are not on the PATH; install both in one directory")
     # Allow bytecode caching, or every node start would include compiling the server.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    stores = {"kvraft": kvraft_cluster(etcdctl), "etcd": etcd_cluster(binary, etcdctl)}
+    stores = {
+        "kvraft": kvraft_cluster(["--state-mib", str(QUOTA_MIB)]),
+        "etcd": etcd_cluster(binary),
+    }
     figures = {}
     for name, store in stores.items():
         print(f"measuring {name}", file=sys.stderr)

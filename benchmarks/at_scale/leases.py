@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from benchmarks.at_scale.figures import Figure, faults
-from benchmarks.at_scale.stores import NODES, Store
+from benchmarks.at_scale.stores import Store
+from benchmarks.clusters import NODES
 
 CLIENTS = 100
 MANY, MANY_TTL_S, MANY_S = 100_000, 60, 600

@@ -8,7 +8,8 @@ import os
 from pathlib import Path
 
 from benchmarks.at_scale.figures import Figure
-from benchmarks.at_scale.stores import NODES, Store
+from benchmarks.at_scale.stores import Store
+from benchmarks.clusters import NODES
 
 OVERLOAD_S = 20
 TIMES = 3

@@ -5,64 +5,25 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
-from benchmarks import private_cluster
+from benchmarks.clusters import NODES, Cluster, KvraftCluster, etcd_cluster, kvraft_cluster
 from benchmarks.go_load import SOURCES, build
 from benchmarks.peers import etcd
 from benchmarks.process import memory_mib
 from benchmarks.processor_time import process_s
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin.local_cluster import ClusterError
 
 OWN = "kvraft"
 LOAD_SOURCES = SOURCES / "at_scale"
-NODES = range(private_cluster.NODES)
-
-
-class Cluster(Protocol):
-    """The processes of a store. A node is named by its position in `endpoints`."""
-
-    endpoints: list[str]
-
-    def pid(self, number: int) -> int: ...
-
-    def start(self, number: int) -> None: ...
-
-    def kill(self, number: int) -> None: ...
-
-
-class _OwnCluster:
-    def __init__(self, cluster: LocalCluster) -> None:
-        self._cluster = cluster
-        self.endpoints = [node.endpoint for node in cluster.nodes]
-
-    def pid(self, number: int) -> int:
-        return private_cluster.pid_of(self._cluster.nodes[number])
-
-    def start(self, number: int) -> None:
-        assert local_cluster.start(self._cluster) == [self._cluster.nodes[number]], "a node exited"
-
-    def kill(self, number: int) -> None:
-        private_cluster.kill(self._cluster.nodes[number])
-        private_cluster.bury(self._cluster.nodes[number])
-
-
-@contextmanager
-def _own_cluster() -> Iterator[Cluster]:
-    with private_cluster.private_cluster() as cluster:
-        private_cluster.start(cluster)
-        yield _OwnCluster(cluster)
-
-
 Starter = Callable[[], AbstractContextManager[Cluster]]
 
 
 def installed() -> dict[str, Starter]:
     """Return the function that starts each installed store, by the store's name and version."""
-    found: dict[str, Starter] = {OWN: _own_cluster}
+    found: dict[str, Starter] = {OWN: kvraft_cluster}
     if binary := etcd.find_etcd():
-        found[etcd.version(binary)] = partial(etcd.etcd_cluster, binary)
+        found[etcd.version(binary)] = partial(etcd_cluster, binary)
     return found
 
 
@@ -71,7 +32,7 @@ class Store:
 
     def __init__(self, cluster: Cluster, load: "subprocess.Popen[str]") -> None:
         self.cluster, self.load = cluster, load
-        self.is_own = isinstance(cluster, _OwnCluster)
+        self.is_own = isinstance(cluster, KvraftCluster)
         self._term = self.ask("status")["term"]
         self._unprovoked = 0
 

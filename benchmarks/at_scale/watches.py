@@ -7,7 +7,8 @@ the watches add to a put, even on a busy machine.
 import time
 
 from benchmarks.at_scale.figures import Figure, faults
-from benchmarks.at_scale.stores import NODES, Store
+from benchmarks.at_scale.stores import Store
+from benchmarks.clusters import NODES
 
 WATCHES = 100_000
 CLIENTS = 100

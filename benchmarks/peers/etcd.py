@@ -33,6 +33,12 @@ def find_etcd() -> str | None:
     return shutil.which("etcd") or (str(beside) if beside.exists() else None)
 
 
+def find_etcdctl() -> str | None:
+    """Return the path of the etcdctl beside etcd, or None if either is not installed."""
+    binary = find_etcd()
+    return binary and shutil.which("etcdctl", path=Path(binary).parent)
+
+
 def version(binary: str) -> str:
     """Return the version that the binary reports, e.g. "etcd 3.5.1"."""
     told = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True)
@@ -56,7 +62,7 @@ class EtcdCluster:
         """Return the process ID of a running server."""
         return self.processes[number].pid
 
-    def start(self, number: int) -> None:
+    def start(self, number: int, *, is_new_cluster: bool = False) -> None:
         """Start a server, without waiting until it is ready."""
         peers = [f"http://{HOST}:{port + self._relay_offset}" for port in self.peer_ports]
         members = ",".join(f"e{each}={url}" for each, url in enumerate(peers))
@@ -66,6 +72,7 @@ class EtcdCluster:
         command += ["--listen-peer-urls", f"http://{HOST}:{self.peer_ports[number]}"]
         command += ["--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", members, "--log-level", "error"]
+        command += ["--initial-cluster-state", "new" if is_new_cluster else "existing"]
         with (self.directory / "log").open("ab") as log:
             # Linux shares the processors between sessions, and each kvraft node has its own.
             process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
@@ -85,7 +92,7 @@ def etcd_cluster(binary: str, *, relay_offset: int = 0) -> Iterator[EtcdCluster]
         cluster = EtcdCluster(binary, Path(directory), relay_offset)
         try:
             for number in range(len(cluster.endpoints)):
-                cluster.start(number)
+                cluster.start(number, is_new_cluster=True)
             yield cluster
         finally:
             for number in list(cluster.processes):

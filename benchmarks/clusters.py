@@ -1,11 +1,10 @@
-"""Three nodes of kvraft or etcd for `large_store`, which controls both through etcd's API."""
+"""Three nodes of kvraft or etcd for the loads of production size, behind one interface."""
 
-import os
 import shutil
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -18,8 +17,6 @@ from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
 
 NODES = range(private_cluster.NODES)
-QUOTA_MIB = 2048
-"""etcd's default quota. With it, kvraft's history keeps the events of a million new keys."""
 CALL_S, LIMIT_S, POLL_S = 30.0, 300.0, 0.05
 READ_S = 1.0
 """Timeout of the read that probes a node. etcd can lose a read that arrives while it starts."""
@@ -34,8 +31,8 @@ def connect(endpoint: str) -> grpc.Channel:
 class Cluster(ABC):
     """The processes of a store. A node is named by its position in `endpoints`."""
 
-    def __init__(self, endpoints: list[str], directory: Path, etcdctl: str) -> None:
-        self.endpoints, self.directory, self._etcdctl = endpoints, directory, etcdctl
+    def __init__(self, endpoints: list[str], directory: Path) -> None:
+        self.endpoints, self.directory = endpoints, directory
 
     @abstractmethod
     def pid(self, node: int) -> int:
@@ -81,16 +78,16 @@ class Cluster(ABC):
     def etcdctl(self, node: int, *words: str) -> None:
         """Run etcdctl against a node. Raises ClusterError if it fails."""
         options = ["--endpoints", self.endpoints[node], f"--command-timeout={LIMIT_S:.0f}s"]
-        command = [self._etcdctl, *options, *words]
+        command = [etcd.find_etcdctl() or "etcdctl", *options, *words]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise ClusterError(f"etcdctl {' '.join(words)} failed: {done.stderr.strip()}")
 
 
-class _Kvraft(Cluster):
-    def __init__(self, cluster: LocalCluster, etcdctl: str) -> None:
-        super().__init__([node.endpoint for node in cluster.nodes], cluster.directory, etcdctl)
-        self._cluster = cluster
+class KvraftCluster(Cluster):
+    def __init__(self, cluster: LocalCluster, options: Sequence[str]) -> None:
+        super().__init__([node.endpoint for node in cluster.nodes], cluster.directory)
+        self._cluster, self._options = cluster, options
 
     def pid(self, node: int) -> int:
         return private_cluster.pid_of(self._cluster.nodes[node])
@@ -102,15 +99,15 @@ class _Kvraft(Cluster):
     def start(self, node: int) -> None:
         own = self._cluster.nodes[node]
         rejoin = () if own.data.exists() else (own.name,)
-        local_cluster.start(self._cluster, ["--state-mib", str(QUOTA_MIB)], rejoin)
+        assert local_cluster.start(self._cluster, self._options, rejoin) == [own], "a node exited"
 
     def erase(self, node: int) -> None:
         shutil.rmtree(self._cluster.nodes[node].data)
 
 
 class _Etcd(Cluster):
-    def __init__(self, cluster: etcd.EtcdCluster, etcdctl: str) -> None:
-        super().__init__(cluster.endpoints, cluster.directory, etcdctl)
+    def __init__(self, cluster: etcd.EtcdCluster) -> None:
+        super().__init__(cluster.endpoints, cluster.directory)
         self._cluster = cluster
         self._member_ids: dict[int, int] = {}
 
@@ -122,11 +119,7 @@ class _Etcd(Cluster):
         self._cluster.kill(node)
 
     def start(self, node: int) -> None:
-        os.environ["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
-        try:
-            self._cluster.start(node)
-        finally:
-            del os.environ["ETCD_INITIAL_CLUSTER_STATE"]
+        self._cluster.start(node)
 
     def erase(self, node: int) -> None:
         """Also replace the member, because etcd does not accept a member that has lost its data."""
@@ -148,15 +141,15 @@ class _Etcd(Cluster):
 
 
 @contextmanager
-def kvraft_cluster(etcdctl: str) -> Iterator[Cluster]:
-    """Start kvraft; stop it and delete its data on exit."""
+def kvraft_cluster(options: Sequence[str] = ()) -> Iterator[Cluster]:
+    """Start kvraft with options of `kvraft serve`; stop it and delete its data on exit."""
     with private_cluster.private_cluster() as cluster:
-        private_cluster.start(cluster, ["--state-mib", str(QUOTA_MIB)])
-        yield _Kvraft(cluster, etcdctl)
+        private_cluster.start(cluster, options)
+        yield KvraftCluster(cluster, options)
 
 
 @contextmanager
-def etcd_cluster(binary: str, etcdctl: str) -> Iterator[Cluster]:
+def etcd_cluster(binary: str) -> Iterator[Cluster]:
     """Start etcd; stop it and delete its data on exit."""
     with etcd.etcd_cluster(binary) as servers:
-        yield _Etcd(servers, etcdctl)
+        yield _Etcd(servers)
