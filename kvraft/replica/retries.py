@@ -28,6 +28,7 @@ from kvraft.core.etcd_commands import EtcdDelete
 from kvraft.core.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
+from kvraft.replica.overload import Overload
 from kvraft.replica.retry_queue import Retried, RetryQueue
 from kvraft.replica.sessions import SessionPool, Submitter
 from kvraft.replica.traits import may_pass
@@ -48,17 +49,6 @@ SESSION_CLOSE_S: Final = 0.5
 """Deadline for closing a session. A shutdown waits this long at most, and a session that stays
 open expires by itself.
 """
-LEAST_WINDOW, WINDOW_GROWTH, WINDOW_KEPT = 64, 32, 0.75
-"""While the leader is overloaded, a node keeps at least this many writes in flight. The number
-grows by a constant for each window of completed writes, and a rejection leaves a fraction of it. As
-in TCP's congestion control, the windows of all nodes therefore approach the same size.
-"""
-CALM_S: Final = 1.0
-"""An overload ends when no write has waited for this long. The queue can run empty during an
-overload, and the writes after that must not be accepted as a new burst.
-"""
-RATE_S: Final = 2.0
-"""Time over which a node averages the rate at which its writes complete."""
 ANSWER_S: Final = 1.0
 """Time that an overloaded cluster needs to answer a write that the leader accepts."""
 _OVERLOADED: Final = RequestFailure(
@@ -80,18 +70,6 @@ class Attempts(Submitter, Protocol):
 class Cancellable(Protocol):
     def cancel(self) -> None:
         """Make no further attempt, and never call the callback. An attempt in flight continues."""
-
-
-class _Rate:
-    """The rate at which a node's writes complete, mostly over the last `RATE_S`."""
-
-    def __init__(self, now: float = 0.0) -> None:
-        self.count, self.per_second, self._since = 0.0, inf, now
-
-    def update(self, now: float) -> None:
-        self.per_second = self.count / (now - self._since)
-        if now - self._since > RATE_S:
-            self.count, self._since = self.per_second * RATE_S, now - RATE_S
 
 
 class Retries:
@@ -119,11 +97,7 @@ class Retries:
         """The highest revision in a result so far. A follower can get a result before the entry."""
         self.in_flight = 0
         """The number of attempts of writes that have no outcome yet."""
-        self._window = inf
-        """The most attempts in flight for which the leader had room, while writes are waiting."""
-        self._overloaded_at = inf
-        """When the leader first rejected one of the waiting writes for lack of room."""
-        self._calm_at, self._rate = -inf, _Rate()
+        self._overload: Overload | None = None
         self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
@@ -160,28 +134,23 @@ class Retries:
 
         The write has `left_s` until its deadline, and `coming` others will be submitted before it.
         """
-        if not (self.writes.waiting and self._has_overload_lasted(self.node.now())):
+        waiting, overload = len(self.writes.waiting), self._overload
+        if overload is None or not waiting:
             return False
-        waiting = len(self.writes.waiting) + coming
-        is_full = waiting >= self._limits.retry_overload_requests
-        return is_full or waiting + self.in_flight > self._rate.per_second * left_s / 2
-
-    def _has_overload_lasted(self, now: float) -> bool:
-        return (now - self._overloaded_at) * 1000 >= self._limits.retry_burst_ms
+        return overload.rejects(waiting + coming, self.in_flight, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
         """Adapt the window to an attempt's outcome, because rejected attempts cost time too."""
         self.in_flight -= 1
         if not isinstance(outcome, RequestFailure):
-            self._window += WINDOW_GROWTH / self._window
-            self._rate.count += 1
+            if self._overload is not None:
+                self._overload.on_completed()
         elif outcome.reason is Reason.OVERLOAD:
-            self._window = max(min(self._window, self.in_flight * WINDOW_KEPT), LEAST_WINDOW)
-            if self._overloaded_at == inf:
-                self._overloaded_at = self.node.now()
-                self._rate = _Rate(self._overloaded_at)
+            self._overload = self._overload or Overload(self._limits, self.node.now())
+            self._overload.on_rejected(self.in_flight)
+            self.due_at = -inf
         elif outcome.reason is not Reason.DEADLINE:  # writes must outlast an election
-            self._window = self._overloaded_at = inf
+            self._overload = None
 
     def is_temporary(self, failure: RequestFailure) -> bool:
         """Return whether a later attempt may succeed."""
@@ -205,24 +174,28 @@ class Retries:
 
     def tick(self, now: float) -> None:
         """Attempt the waiting requests, fail the overdue ones, and close idle sessions."""
-        if self._has_overload_lasted(now):  # a rejection tells a client more than a timeout does
-            self._rate.update(now)
-            self.writes.reject_too_late(now, _OVERLOADED)
-        if self.others.step(now) | self.writes.step(now, self._window - self.in_flight):
+        window = self._update_overload(now)
+        if self.others.step(now) | self.writes.step(now, window - self.in_flight):
             self._wake()
-        if self.writes.waiting:
-            self._calm_at = now + CALM_S
-        else:
-            if now >= self._calm_at:
-                self._window = self._overloaded_at = inf
+        if not self.writes.waiting:
             idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
             for session_id in self.sessions.take_idle(now, idle_s):
                 self._close(session_id, now + SESSION_CLOSE_S)
-        is_waiting = self.writes.waiting or self.others.waiting
-        if is_waiting or self._stopping or self._overloaded_at < inf:
+        if self.writes.waiting or self.others.waiting or self._stopping or self._overload:
             self.due_at = -inf
         else:
             self.due_at = now + SESSION_POLL_S if self.sessions else inf
+
+    def _update_overload(self, now: float) -> float:
+        """Reject the writes that an overload has made too late, and return the window."""
+        if (overload := self._overload) is None:
+            return inf
+        overload.update(now, is_waiting=bool(self.writes.waiting))
+        if overload.has_lasted:  # a rejection tells a client more than a timeout does
+            self.writes.reject_too_late(now, _OVERLOADED)
+        elif overload.is_over and not self.writes.waiting:
+            self._overload = None
+        return overload.window
 
     def on_leader(self) -> None:
         """Attempt the waiting requests without further delay, because there is a new leader."""

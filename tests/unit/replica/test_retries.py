@@ -451,7 +451,7 @@ def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_time
 @pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (1.1, False)])
 def test_an_overload_ends_only_when_the_queue_stays_empty(overloaded, calm_s, is_rejected):
     follower, accepted, _ = overloaded
-    follower.tick(2.1)
+    follower.tick(3.9)
     complete(follower, accepted, 1_200)
     follower.tick(calm_s)
     for _ in range(1_100):
@@ -480,6 +480,20 @@ def test_a_lasting_overload_rejects_the_waiting_writes_before_they_time_out(over
     rejected = [failure(each) for each in outcomes if each]
     assert rejected == [(Reason.OVERLOAD, Outcome.NOT_APPLIED)] * 1_100
     assert release == []
+
+
+def test_brief_rejections_do_not_add_up_to_a_lasting_overload(warm_follower):
+    follower, _ = warm_follower
+    follower.replica.retries.sessions._current.window = 10_000
+    complete(follower, [], 1)
+    for _ in range(60):
+        start(follower, PUT)
+        reply(follower, forwarded(follower), FULL)
+        follower.tick(0.01)
+        assert not follower.replica.retries.is_overloaded(left_s=0.01, coming=2_000)
+        follower.tick(0.05)
+        complete(follower, [], 1)
+        follower.tick(0.5)
 
 
 def test_an_election_ends_an_overload(overloaded):

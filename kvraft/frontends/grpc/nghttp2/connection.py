@@ -82,6 +82,7 @@ class Connection(asyncio.BufferedProtocol):
         "_half_open",
         "_heard_at",
         "_http",
+        "_is_answer_due",
         "_is_at_eof",
         "_is_charged",
         "_is_closed",
@@ -147,7 +148,7 @@ class Connection(asyncio.BufferedProtocol):
         self._shedder = self._router.shedder
         self._backlog: list[tuple[bytes, Arrival]] = []
         """Input that waits for its turn, in the parts in which it was read."""
-        self._is_turn_due = self._is_at_eof = False
+        self._is_turn_due = self._is_answer_due = self._is_at_eof = False
         self._arrival: Arrival = (0.0, 0)
         """The arrival of the input that is being parsed."""
         self._traffic = 0
@@ -422,8 +423,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def answer_promptly(self) -> None:
         self.send()
-        if self._ready:
-            self._flusher.flush_soon(self, is_heavy=False)
+        is_writer = self._caller.writes and self._is_reading_user()
+        if self._ready and is_writer and not self._is_answer_due:
+            self._is_answer_due = True
+            self._scheduler.soon(Priority.LIGHT, self._answer)
+
+    def _answer(self) -> None:
+        self._is_answer_due = False
+        self.build_responses()
+        self.send()
 
     def end_lingering(self) -> None:
         if self._is_lingering:

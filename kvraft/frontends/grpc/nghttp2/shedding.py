@@ -39,7 +39,7 @@ class Backlogged(Protocol):
         """Parse one slice of the waiting input. Return False if none arrived before `time`."""
 
     def answer_promptly(self) -> None:
-        """Send the queued output now, and the responses that are ready as a light client's.
+        """Send the queued output now, and a writer's ready responses as light work.
 
         They would otherwise wait behind the input of all heavy connections, and the node would
         answer the calls that it has accepted only after their timeouts.
