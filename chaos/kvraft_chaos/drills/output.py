@@ -151,7 +151,7 @@ class Output:
     def figure(
         self, name: str, *, naive: Figure | None = None, store: Figure | None = None
     ) -> None:
-        """Record a measurement of the naive program, of kvraft, or of both."""
+        """Record a figure of the program without safeguards, the one with kvraft, or both."""
         self.report.figures[name] = (naive, store)
 
     def check_naive(self, held: bool, what: str) -> None:  # noqa: FBT001 - reads as a sentence

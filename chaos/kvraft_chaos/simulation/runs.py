@@ -60,7 +60,7 @@ def run_seed(
         plan: Faults to inject instead of the seed's random faults.
         workload: Name of a workload to run instead of the default random clients.
         released: Source directory of an older release, from which the run upgrades the nodes.
-        planned: The plan of a real-process test, which sets the nodes, workload and faults.
+        planned: A chaos run to repeat in the simulator. It sets the nodes, workload and faults.
         liveness: Whether a minority of the nodes stays faulty while the majority must serve.
 
     """

@@ -407,8 +407,8 @@ def _fill_page(page: Any, items: Iterable[Item], convert: Callable[[Item], Messa
 def _new_grants(role: str, given: Sequence[pb.AccessGrant]) -> tuple[Grant, ...]:
     if role == ROOT and given:
         raise invalid(
-            f"cannot give grants to the role {ROOT!r}, because it always confers the right admin, "
-            "as in etcd; choose another name"
+            f"cannot give grants to the role {ROOT!r}, because it always has all rights, "
+            "as in etcd; use a role with another name"
         )
     return grants_of(given)
 

@@ -77,7 +77,7 @@ class Client:
     writes: bool = False
     """Whether the client has called a method that is shed under overload."""
     renews: bool = False
-    """Whether the client has sent keepalives in bursts."""
+    """Whether the client has sent several lease keepalives without waiting for a response."""
 
     def credential(self, metadata: Metadata) -> Credential:
         tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)
@@ -170,7 +170,10 @@ class Router:
         return is_shed
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
-        """Count a stream that is not gRPC as a user's or a stranger's, or end it."""
+        """Admit a plain HTTP request, or end its stream if the node has too many open calls.
+
+        Without a valid credential, the request counts against the limits for strangers.
+        """
         caller.may_pause = True
         if self._is_full():
             stream.end(TOO_MANY_CALLS)

@@ -37,7 +37,7 @@ async def test_the_role_root_takes_no_grants_that_would_seem_to_limit_it():
             fields = {"name": "root", field: [READING]}
             reply = await closed.call("in-process", ACCESS + method, fields, "admin")
             assert reply.code == "INVALID_ARGUMENT"
-            assert "always confers the right admin" in reply.text
+            assert "always has all rights" in reply.text
         listed = (await closed.call("in-process", ACCESS + "ListRoles", {}, "admin")).response
         shown = {role.name: role.grants for role in listed.roles}
         assert shown["root"] == shown["admin"]
