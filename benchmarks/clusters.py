@@ -99,7 +99,8 @@ class KvraftCluster(Cluster):
     def start(self, node: int) -> None:
         own = self._cluster.nodes[node]
         rejoin = () if own.data.exists() else (own.name,)
-        assert local_cluster.start(self._cluster, self._options, rejoin) == [own], "a node exited"
+        started = local_cluster.start(self._cluster, self._options, rejoin)
+        assert started == [own], "another node has exited"
 
     def erase(self, node: int) -> None:
         shutil.rmtree(self._cluster.nodes[node].data)

@@ -28,7 +28,7 @@ class Overload:
         """The most attempts in flight for which the leader has room."""
         self._updated_at, self._is_waiting = now, True
         self._waited_s = 0.0
-        """For how long writes have been waiting, less the time of recovery."""
+        """The time with waiting writes, minus `RECOVERY` times the time without any."""
         self._completed = self._measured_s = 0.0
         """The recent completions, and their time. Only a backlog shows the cluster's capacity."""
 

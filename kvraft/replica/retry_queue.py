@@ -102,7 +102,7 @@ class RetryQueue:
         return False
 
     def reject_too_late(self, now: float, failure: RequestFailure) -> None:
-        """Fail the next requests, as far as they have missed their last chance."""
+        """Fail the requests at the head of the queue whose `last_chance` has passed."""
         while self.waiting and (request := next(iter(self.waiting))).last_chance <= now:
             self.remove(request)
             request.give_up(failure)

@@ -435,7 +435,7 @@ def test_a_lasting_overload_rejects_new_writes_at_once_but_keeps_the_waiting_one
     assert not any(outcomes)
     complete(follower, accepted, 600)
     assert follower.replica.retries.writes.waiting
-    assert not follower.replica.retries.is_overloaded(left_s=30.0)
+    assert start(follower, PUT) == []
 
 
 def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_timeout(overloaded):

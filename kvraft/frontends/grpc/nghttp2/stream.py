@@ -343,7 +343,7 @@ class Stream:
             self._record()
 
     def refuse(self, response: Headers) -> None:
-        """End a call whose request is complete with the result of `refusal`, more cheaply."""
+        """Like `end`, for a complete request and a response that `refusal` has encoded."""
         self._link.engine.send_headers(self.id, response, is_last=True)
         self._link.flush_soon()
         self._stop_call()
