@@ -16,9 +16,8 @@ from kvraft import config
 PROJECT = yaml.safe_load(shown.PROJECT)
 NODES = ("n1", "n2", "n3")
 COMMANDS = (
-    shown.BUILD, shown.FIRST_START, shown.BACKUP, shown.RESTORE, shown.LOST_VOLUME, shown.UPGRADE,
-    shown.WITH_TLS, shown.RENEW_CERTIFICATES, shown.QUICK_START, shown.ON_A_MACHINE, shown.TRIAL,
-    shown.WITH_PROXIES, shown.CHAOS_RUN, shown.CLOSED_START, shown.ADD_APPLICATION,
+    *shown.PROCEDURES, shown.QUICK_START, shown.ON_A_MACHINE, shown.TRIAL, shown.WITH_PROXIES,
+    shown.CHAOS_RUN,
 )  # fmt: skip
 
 
@@ -35,12 +34,17 @@ def test_every_docker_command_of_the_manual_is_known_to_the_container_tests():
 def test_the_server_accepts_the_settings_of_the_project(node):
     service = PROJECT["services"][node]
     variables = service["environment"] | {"KVRAFT_CLUSTER": PROJECT["name"]}
-    verb, *flags = yaml.safe_load(shown.FOR_RESTORE)["services"][node]["command"]
 
     settings = config.load([], variables)
     assert (settings.name, settings.rejoin, tuple(settings.peers)) == (node, True, NODES)
     assert service["volumes"] == [f"{node}:{settings.data_dir}"]
-    assert (verb, str(config.load(flags, variables).restore)) == ("serve", "/backup.kvraft")
+
+
+def test_only_the_setup_containers_mount_the_keys_of_the_cas_and_the_token_of_the_administrator():
+    services = yaml.safe_load(shown.CLOSED_PROJECT)["services"]
+    mounts = {name: [it.split(":")[0] for it in each["volumes"]] for name, each in services.items()}
+
+    assert [name for name in mounts if "private" in mounts[name]] == ["certificates", "admin"]
 
 
 def test_the_commands_in_containers_exist():
@@ -48,11 +52,11 @@ def test_the_commands_in_containers_exist():
 
     assert found
     for line in found:
-        assert kvraft(*shlex.split(line.replace("$node", "n1")), "--help").exit_code == 0, line
+        assert kvraft(*shlex.split(line), "--help").exit_code == 0, line
 
 
 def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():
-    (removed,) = re.findall(r"docker volume rm (.*)", shown.RESTORE)
+    (removed,) = re.findall(r"docker volume rm (.*) &&", shown.RESTORE)
 
     assert removed.split() == [f"{PROJECT['name']}_{node}" for node in NODES]
     assert not re.search(r"\b(down|prune)\b|--volumes", "\n".join(COMMANDS))

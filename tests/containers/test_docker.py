@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+from functools import partial
 
 import docker_pages as shown
 import pytest
@@ -12,6 +13,7 @@ from docker_pages import ROOT
 from docker_sandbox import Sandbox, has_engine
 from released import text_of
 from waiting import until
+from writer_checks import Writer
 
 from benchmarks.releases import LAST_RELEASE, RELEASES
 from kvraft.core.versions import NEWEST_VERSION
@@ -48,20 +50,13 @@ def sandbox(image, tmp_path):
     sandbox.as_root(f"chown -R --reference '{tmp_path}' .", image)
 
 
-def kvraft(sandbox, words, node="n1"):
+def kvraft(sandbox, words, node="admin"):
     return sandbox.run(f"docker compose exec -T {node} kvraft --timeout {LIMIT_S} {words}")
 
 
 def wait_until_whole(sandbox):
     """Wait until all three nodes vote, and have the same data."""
-
-    def roles():
-        status = sandbox.run("docker compose exec -T n1 kvraft status -o json 2>&-", check=False)
-        return sorted(str(node["role"]) for node in json.loads(status or "{}").get("nodes", ()))
-
-    until(lambda: roles() == ["follower", "follower", "leader"], LIMIT_S)
-    for node in NODES:
-        kvraft(sandbox, f"--endpoints {node}:4379 list --limit 1", node)
+    kvraft(sandbox, f"status --wait {LIMIT_S}")
     assert len(json.loads(kvraft(sandbox, "hash -o json"))["hashes"]) == len(NODES)
 
 
@@ -87,8 +82,6 @@ def write_project(sandbox):
         "volumes": ["database:/named"],
     }
     sandbox.write("compose.yaml", yaml.safe_dump(project))
-    sandbox.write("restore.yaml", shown.FOR_RESTORE)
-    sandbox.write("tls.yaml", shown.FOR_TLS)
     sandbox.write("app.py", shown.APPLICATION)
     # The engine has kvraft's base image already, and need not download another one.
     sandbox.write("Dockerfile", re.sub(r"^FROM \S+", f"FROM {BASE_IMAGE}", shown.APPLICATION_IMAGE))
@@ -110,8 +103,7 @@ def test_the_restore_replaces_the_store_and_keeps_the_volumes_of_other_services(
     shop.write("compose.override.yaml", "services: {database: {volumes: [/anonymous]}}")
     shop.run("docker compose up --detach database")
     shop.run(f"{database} touch /named/rows /anonymous/rows")
-    assert "/backup.kvraft is intact: 2 keys" in shop.type(shown.BACKUP)
-    (shop.folder / "backup.kvraft").chmod(0o644)
+    assert "is intact: 2 keys" in shop.type(shown.BACKUP)
     kvraft(shop, "put orders/2 paid")
 
     shop.type(shown.RESTORE)
@@ -153,7 +145,9 @@ def test_recreated_containers_restart_unattended_with_all_data(shop):
         wait_until_whole(shop)
     kvraft(shop, "put orders/4 paid")
 
-    shop.run("docker compose down; docker compose up --detach --wait n1 n3")  # a bare majority
+    shop.run(
+        "docker compose down; docker compose up --detach --wait n1 n3 admin"
+    )  # a bare majority
     assert orders(shop) == [f"orders/{number}" for number in (1, 2, 3, 4)]
 
 
@@ -190,38 +184,138 @@ def test_the_last_release_is_upgraded_on_its_volumes(sandbox, tmp_path_factory):
     assert orders(sandbox) == ["orders/1", "orders/2"]
 
 
-def test_tls_is_enabled_and_renewed(shop, image):
-    script = shown.CERTIFICATES.replace("IP:10.0.0.$n", "DNS:n$n")
-    shop.type(f"mkdir tls && cd tls\n{script}")
-    shop.as_root(shown.OWNER.removeprefix("sudo "), image)
-    files = {"ca": "clients-ca.pem", "cert": "alice.pem", "key": "alice.key"}
-    options = ", ".join(f'{name}="/run/secrets/{file}"' for name, file in files.items())
-    shop.write("app.py", shown.APPLICATION.replace("timeout=30", f"timeout=30, {options}"))
+def test_an_open_cluster_grows_shrinks_and_is_closed(shop, show):
+    grow_and_shrink(shop, Writer(shop.start_writer(), show, http=False))
 
-    shop.type(shown.WITH_TLS)
-    shop.type(shown.RENEW_CERTIFICATES)
+    shop.run(f"docker rm --force {shop.name}-writer")
+    shop.write("compose.yaml", shown.CLOSED_PROJECT)
+    shop.type(shown.CLOSED_START)
 
-    wait_until_whole(shop)
-    assert "TLS until" in kvraft(shop, "status")
-    kvraft(shop, "put orders/2 paid")
-    wait_for_log(shop, "app", "seen orders/2")
-    assert orders(shop) == ["orders/1", "orders/2"]
+    assert "mode: on" in kvraft(shop, "access status")
+    assert orders(shop) == ["orders/1"]
 
 
-def test_one_command_starts_a_closed_cluster(sandbox):
-    write_project(sandbox)
-    sandbox.write("compose.yaml", shown.CLOSED_PROJECT)
-    sandbox.type(shown.BUILD + shown.CLOSED_START)
-    sandbox.type(shown.ADD_APPLICATION)
-    sandbox.write("compose.override.yaml", shown.CLOSED_APPLICATION)
-    sandbox.type(shown.CLOSED_START)
+def grow_and_shrink(sandbox, writer):
+    def members():
+        return [it["role"] for it in json.loads(kvraft(sandbox, "member list -o json"))["members"]]
 
-    stranger = "docker compose exec -T --env KVRAFT_TOKEN_FILE= admin kvraft --timeout 60"
-    for node in NODES:
-        read = f"{stranger} --endpoints {node}:4379 get orders/1 --serializable"
-        assert "UNAUTHENTICATED" in sandbox.run(read, check=False)
-    kvraft(sandbox, "put orders/1 paid", "admin")
-    wait_for_log(sandbox, "app", "seen orders/1")
+    with writer.undisturbed("growing"):
+        sandbox.type(shown.GROW)
+    assert members() == 5 * ["voter"]
+    with writer.undisturbed("shrinking"):
+        sandbox.type(shown.SHRINK)
+    assert members() == 3 * ["voter"]
+
+
+class TestClosedCluster:
+    """The tests share the project of deploy/compose, with the page's application and a writer."""
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def started(image, tmp_path_factory, show):
+        sandbox = Sandbox(tmp_path_factory.mktemp("closed"))
+        try:
+            write_project(sandbox)
+            sandbox.write("compose.yaml", shown.CLOSED_PROJECT)
+            sandbox.type(shown.BUILD + shown.CLOSED_START)
+            sandbox.type(shown.ADD_APPLICATION)
+            sandbox.write("compose.override.yaml", shown.CLOSED_APPLICATION)
+            sandbox.type(shown.CLOSED_START)
+            yield sandbox, Writer(sandbox.start_writer(), show, http=False)
+        finally:
+            sandbox.close()
+
+    @pytest.fixture
+    def shop(self, started):
+        yield started[0]
+        print(started[0].logs())  # noqa: T201 - pytest shows the logs if the test has failed
+
+    @pytest.fixture
+    def writer(self, started):
+        return started[1]
+
+    @staticmethod
+    def assert_closed(shop):
+        wait_until_whole(shop)
+        command = "docker compose exec -T --env KVRAFT_TOKEN_FILE= admin kvraft --timeout 60"
+        for node in NODES:
+            read = f"{command} --endpoints {node}:4379 get orders/1 --serializable"
+            assert "UNAUTHENTICATED" in shop.run(read, check=False)
+        assert kvraft(shop, "status").count(" on\n") == len(NODES)
+        assert shop.run(
+            "docker compose exec -T n1 ls /etc/kvraft/setup /etc/kvraft/private -A"
+        ) == ("/etc/kvraft/private:\n\n/etc/kvraft/setup:\n")
+        assert "recovery-token" not in shop.run("docker compose top n1")
+
+    def test_the_cluster_starts_closed(self, shop):
+        self.assert_closed(shop)
+        kvraft(shop, "put orders/1 paid")
+        wait_for_log(shop, "app", "seen orders/1")
+        assert "PERMISSION_DENIED" in shop.run("docker compose run --rm backup list", check=False)
+
+    def test_rotating_tokens(self, shop, writer):
+        def tokens():
+            return {it["id"]: it["user"] for it in json.loads(listed())["tokens"]}
+
+        listed = partial(kvraft, shop, "token list -o json")
+        before = tokens()
+        (old,) = (number for number, user in before.items() if user == shop.name)
+        with writer.undisturbed("rotating tokens"):
+            shop.type(shown.ROTATE_OWN_TOKENS)
+            shop.type(shown.ROTATE_TOKEN)
+            kvraft(shop, f"token revoke {old}")
+        after = tokens()
+        assert sorted(after.values()) == sorted(before.values())
+        assert after.keys().isdisjoint(before)
+
+    def test_rotating_certificates_and_the_cas(self, shop, writer):
+        trusted = "docker compose exec -T n2 cat /etc/kvraft/{client,peer}-tls/ca.crt"
+        before = set(shop.run(trusted).split("-----BEGIN")[1:])
+        assert "`kvraft-deploy ca add` first" in shop.type(shown.SWITCH_CA, check=False)
+        with writer.undisturbed("renewing certificates, and adding CAs"):
+            shop.type(shown.RENEW)
+            shop.type(shown.ADD_CA)
+
+        shop.run("docker compose restart app")
+        writer.application = shop.start_writer()
+        with writer.undisturbed("switching to the new CAs"):
+            shop.type(shown.SWITCH_CA)
+        after = set(shop.run(trusted).split("-----BEGIN")[1:])
+        assert (len(before), len(after), before & after) == (2, 2, set())
+
+    def test_a_lost_volume_is_replaced(self, shop, writer):
+        with writer.undisturbed("lost volume"):
+            shop.type(shown.LOST_VOLUME)
+        wait_until_whole(shop)
+
+    def test_growing_and_shrinking(self, shop, writer):
+        grow_and_shrink(shop, writer)
+
+    def test_an_upgrade_replaces_every_node(self, shop, writer):
+        with writer.undisturbed("upgrade"):
+            shop.type(shown.UPGRADE)
+        images = shop.run("docker compose ps --format '{{.Image}}' n1 n2 n3").split()
+        assert images == len(NODES) * [shop.renamed("kvraft:0.6")]
+
+    def test_a_restore_keeps_tls_and_access_control_and_does_not_recur(self, shop, writer):
+        kvraft(shop, "put orders/2 paid")
+        before = orders(shop)
+        with writer.undisturbed("backup"):
+            shop.type(shown.BACKUP)
+        kvraft(shop, "put orders/3 paid")
+        shop.type(shown.ROTATE_OWN_TOKENS)  # so that the backup lacks the present tokens
+        shop.run(f"docker rm --force {shop.name}-writer")
+
+        shop.type(shown.RESTORE)
+        shop.type(shown.RECOVER)
+
+        self.assert_closed(shop)
+        assert orders(shop) == before
+        kvraft(shop, "put orders/4 paid")
+        wait_for_log(shop, "app", "seen orders/4")
+        shop.run("docker compose down")
+        shop.type(shown.CLOSED_START)
+        assert orders(shop) == [*before, "orders/4"]
 
 
 # -- docker-compose.yml, as README.md and docs/chaos.md use it

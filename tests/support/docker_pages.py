@@ -25,14 +25,15 @@ def inline(name):
 
 
 COMPOSE = "docs/compose.md"
-*_OPEN, CLOSED_START, ADD_APPLICATION = blocks(page(COMPOSE), "sh")
-BUILD, FIRST_START, BACKUP, RESTORE, LOST_VOLUME, UPGRADE, OWNER, WITH_TLS = _OPEN
+PROCEDURES = blocks(page(COMPOSE), "sh")
+(
+    BUILD, CLOSED_START, ADD_APPLICATION, FIRST_START, BACKUP, RESTORE, RECOVER, LOST_VOLUME,
+    UPGRADE, GROW, SHRINK, ROTATE_OWN_TOKENS, ROTATE_TOKEN, RENEW, ADD_CA, SWITCH_CA,
+) = PROCEDURES  # fmt: skip
+CLOSED_APPLICATION, PROJECT = blocks(page(COMPOSE), "yaml")
 CLOSED_PROJECT = page("deploy/compose/compose.yaml")
-RENEW_CERTIFICATES = inline(COMPOSE)
-PROJECT, FOR_RESTORE, FOR_TLS, CLOSED_APPLICATION = blocks(page(COMPOSE), "yaml")
 (APPLICATION,) = blocks(page(COMPOSE), "python")
 (APPLICATION_IMAGE,) = blocks(page(COMPOSE), "dockerfile")
-CERTIFICATES = only(blocks(page("docs/tls.md"), "sh"), "openssl req")
 
 QUICK_START = only(blocks(page("README.md"), "sh"), "docker")
 ON_A_MACHINE = only(blocks(page("docs/nodes.md"), "sh"), "docker")

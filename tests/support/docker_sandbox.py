@@ -13,7 +13,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from docker_pages import ROOT
+from docker_pages import ROOT, page
+from writer_checks import Application
 
 from kvraft_chaos.machine import free_ports
 
@@ -64,16 +65,17 @@ class Sandbox:
     def write(self, name, text):
         (self.folder / name).write_text(self.renamed(text))
 
-    def type(self, text, checkout=ROOT):
+    def type(self, text, checkout=ROOT, *, check=True):
         """Run commands of the manual, which must all succeed; return their output."""
         text = self.renamed(text)
-        for names in re.findall(r"volume rm (.*)", text) + re.findall(
+        for names in re.findall(r"volume rm ([^&\n]*)", text) + re.findall(
             r"--(?:tag|name) (\S+)", text
         ):
             assert all(name.startswith(self.name) for name in names.split()), (
                 f"not renamed: {names}"
             )
-        return self.run(text.replace("/path/to/kvraft", shlex.quote(str(checkout))))
+        text = text.replace("/path/to/kvraft", shlex.quote(str(checkout)))
+        return self.run(text, check=check)
 
     def run(self, text, *, check=True):
         """Run shell commands as they are; return their output."""
@@ -84,6 +86,19 @@ class Sandbox:
         )  # fmt: skip
         assert not (check and done.returncode), f"{text}\n{done.stdout}"
         return done.stdout
+
+    def start_writer(self):
+        """Start steady_writer.py with the settings of the service `app`, or start it again."""
+        name, code = f"{self.name}-writer", shlex.quote(page("tests/support/steady_writer.py"))
+        self.run(f"docker rm --force {name}", check=False)
+        self.run(
+            f"docker compose run --detach --no-deps --name {name} app python -c {code} orders/w"
+        )
+        return Application(
+            "orders/w",
+            lambda: self.run(f"docker logs {name}"),
+            lambda code: self.run(f"docker exec {name} python -c {shlex.quote(code)}"),
+        )
 
     def as_root(self, command, image):
         """Run a command on this directory as root, without the need for sudo."""
