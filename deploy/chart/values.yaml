@@ -4,6 +4,7 @@ image: kvraft:local # build this image from the Dockerfile, and put your registr
 imagePullSecret: ""
 
 replicas: 3 # 3, 5 or 7
+scaleGuard: true # refuses `kubectl scale` to fewer replicas; needs the right to create cluster-wide admission policies
 cpu: 500m # requested for each node
 memory: 1Gi # of each node; also limits the size of the store
 storage:

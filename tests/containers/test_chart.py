@@ -217,8 +217,8 @@ class TestClosedCluster:
         assert not before.items() & uids(kube.pods()).items()
 
     def test_growing_and_shrinking(self, kube, writer):
-        with writer.undisturbed("growing"):
-            kube.run(RESIZE)
+        with writer.undisturbed("growing, with another change that replaces the pods"):
+            kube.run(RESIZE.replace("replicas=5", "replicas=5,memory=900Mi"))
         assert len(voters(kube)) == len(kube.pods()) == 5
         claims = uids(kube.claims())
 
@@ -231,6 +231,10 @@ class TestClosedCluster:
         pods = uids(kube.pods())
         assert "replicas" in kube.attempt(f"{SET} replicas=2").stderr
         assert "secure=false is refused" in refusal(kube, f"{SET} secure=false")
+        assert "cannot change" in refusal(kube, f"{SET} tls.peerSecret=other")
+        for replicas in (0, 2):
+            scaled = kube.attempt(f"kubectl scale statefulset kvraft --replicas {replicas}")
+            assert "would stop voters" in scaled.stderr
         assert uids(kube.pods()) == pods
 
     def test_a_drain_evicts_one_pod_at_a_time(self, kube, writer):
@@ -264,6 +268,8 @@ class TestClosedCluster:
         assert {name for name, _ in secrets_of(kube).items() ^ before.items()} == {
             "kvraft-admin/token"
         }
+        lost = before["kvraft-admin/token"]
+        assert "UNAUTHENTICATED" in attempt_with(kube, lost, "limits").stderr
 
     def test_a_scheduled_backup_is_restored_into_a_new_namespace(self, kube, writer, tmp_path):
         def backups():
@@ -322,7 +328,7 @@ def test_prometheus_gets_the_alert_rules_and_the_port_for_metrics(tmp_path):
     assert specs["PodMonitor"]["selector"] == specs["StatefulSet"]["selector"]
 
 
-def test_existing_secrets_are_used_and_a_shared_ca_is_refused(tmp_path):
+def test_five_nodes_use_existing_secrets_and_a_shared_ca_is_refused(tmp_path):
     def create(name, ca, host):
         issued = ca.issue_cert(host)
         files = {"ca.crt": ca.cert_pem, "tls.crt": issued.cert_chain_pems[0]}
@@ -336,13 +342,14 @@ def test_existing_secrets_are_used_and_a_shared_ca_is_refused(tmp_path):
         create("clients", shared, f"*.kvraft-peers.{kube.name}.svc")
         create("shared", shared, "peers")
         create("peers", trustme.CA(), "peers")
-        install = f"{INSTALL.strip()} --set tls.clientSecret=clients,tls.peerSecret="
+        install = f"{INSTALL.strip()} --set replicas=5,tls.clientSecret=clients,tls.peerSecret="
 
         assert "share a CA" in refusal(kube, f"{install}shared")
         assert not kube.pods()
 
         kube.run(f"{install}peers".replace("helm install", "helm upgrade"))
         kvraft(kube, "put greeting hello")
+        assert len(voters(kube)) == 5
         assert sorted(secrets_of(kube)) == ["kvraft-admin/token", "kvraft-backup/token"]
 
 

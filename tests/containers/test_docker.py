@@ -107,6 +107,7 @@ def test_the_restore_replaces_the_store_and_keeps_the_volumes_of_other_services(
     kvraft(shop, "put orders/2 paid")
 
     shop.type(shown.RESTORE)
+    shop.type(shown.AWAIT)
 
     shop.run(f"{database} ls /named/rows /anonymous/rows")
     wait_until_whole(shop)
@@ -297,19 +298,27 @@ class TestClosedCluster:
         images = shop.run("docker compose ps --format '{{.Image}}' n1 n2 n3").split()
         assert images == len(NODES) * [shop.renamed("kvraft:0.6")]
 
+        containers = shop.run("docker compose ps --quiet n1 n2 n3")
+        shop.type(shown.CLOSED_START)
+        assert shop.run("docker compose ps --quiet n1 n2 n3") == containers
+
     def test_a_restore_keeps_tls_and_access_control_and_does_not_recur(self, shop, writer):
         kvraft(shop, "put orders/2 paid")
         before = orders(shop)
         with writer.undisturbed("backup"):
             shop.type(shown.BACKUP)
         kvraft(shop, "put orders/3 paid")
+        rotated = shop.run("docker compose exec -T admin cat /etc/kvraft/private/admin/token")
         shop.type(shown.ROTATE_OWN_TOKENS)  # so that the backup lacks the present tokens
         shop.run(f"docker rm --force {shop.name}-writer")
 
         shop.type(shown.RESTORE)
         shop.type(shown.RECOVER)
+        shop.type(shown.AWAIT)
 
         self.assert_closed(shop)
+        revived = f"echo {rotated} | docker compose exec -T admin kvraft --token-file /dev/stdin"
+        assert "UNAUTHENTICATED" in shop.run(f"{revived} user list", check=False)
         assert orders(shop) == before
         kvraft(shop, "put orders/4 paid")
         wait_for_log(shop, "app", "seen orders/4")

@@ -71,9 +71,8 @@ class Sandbox:
         for names in re.findall(r"volume rm ([^&\n]*)", text) + re.findall(
             r"--(?:tag|name) (\S+)", text
         ):
-            assert all(name.startswith(self.name) for name in names.split()), (
-                f"not renamed: {names}"
-            )
+            own = (self.name, "${project}_")
+            assert all(name.startswith(own) for name in names.split()), f"not renamed: {names}"
         text = text.replace("/path/to/kvraft", shlex.quote(str(checkout)))
         return self.run(text, check=check)
 

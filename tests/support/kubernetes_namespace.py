@@ -237,6 +237,8 @@ def namespace(length: int, folder: Path) -> Iterator[Namespace]:
         poll(lambda: kube.attempt("kubectl get sa default").returncode == 0, "the service account")
         yield kube
     finally:
+        policies = "validatingadmissionpolicy,validatingadmissionpolicybinding"
+        kube.attempt(f"kubectl delete {policies} kvraft-{name} --ignore-not-found")
         kube.run(f"kubectl delete namespace {name} --wait=false")
 
 

@@ -87,7 +87,10 @@ class Compose(Site):
         """Replace the tokens that the cluster does not accept, and switch access control on."""
         wait(self._unready_node)  # n1 is about to restart
         setup.plan(self)
-        self.after()
+        try:
+            self.after()
+        finally:
+            self.write("setup", {})  # withdraws the recovery token, also after an interruption
 
     def _unready_node(self) -> str | None:
         for name in NODES[:INITIAL_MEMBERS]:

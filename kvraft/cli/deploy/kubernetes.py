@@ -39,6 +39,7 @@ class Pod(NamedTuple):
     address: str
     revision: str
     is_running: bool
+    is_started: bool
     is_ready: bool
     is_terminating: bool
 
@@ -46,13 +47,16 @@ class Pod(NamedTuple):
     def of(cls, pod: Object) -> "Pod":
         metadata, status = pod["metadata"], pod["status"]
         conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
-        states = {each["name"]: each["state"] for each in status.get("containerStatuses", ())}
+        node = {each["name"]: each for each in status.get("containerStatuses", ())}.get(
+            "kvraft", {}
+        )
         return cls(
             metadata["name"],
             metadata["uid"],
             status.get("podIP", ""),
             metadata["labels"].get("controller-revision-hash", ""),
-            is_running="running" in states.get("kvraft", ()),
+            is_running="running" in node.get("state", ()),
+            is_started=node.get("started", False),
             is_ready=conditions.get("Ready") == "True",
             is_terminating="deletionTimestamp" in metadata,
         )
@@ -150,7 +154,8 @@ class Kubernetes(Site):
         """Finish the setup, replace the outdated pods, and add the missing members."""
         wait(self._start_pods)
         steps = dict(self.read("setup"))
-        if steps.pop("restore", None):
+        if steps.pop("restore", None) and self._values["restore"]:
+            wait(lambda: None if self._pods()[0].is_started else "kvraft-0 is starting")
             self.write("setup", steps)
             tell("the nodes wait for a backup")
             return
@@ -163,7 +168,7 @@ class Kubernetes(Site):
         tell("all pods are up to date, and all voters are ready")
 
     def _check_change(self, present: Object, *, has_data: bool) -> None:
-        if not self.is_secure and has_data and self.read("admin"):
+        if not self.is_secure and has_data and any(map(self.read, setup.USERS)):
             raise DeployError(
                 "secure=false is refused, because the volumes hold a closed cluster, whose "
                 "tokens and data would travel without TLS; set secure=true"
@@ -171,12 +176,19 @@ class Kubernetes(Site):
         if not present:
             return
         spec = present["spec"]
-        volumes = {each["name"] for each in spec["template"]["spec"]["volumes"]}
+        volumes = {each["name"]: each for each in spec["template"]["spec"]["volumes"]}
         if self.is_secure != ("peer-tls" in volumes):
             raise DeployError(
                 "the value `secure` cannot change while the cluster runs, because nodes with and "
                 "without TLS cannot form a quorum; see docs/kubernetes.md"
             )
+        for port in certificates.PORTS if self.is_secure else ():
+            if volumes[f"{port}-tls"]["secret"]["secretName"] != self._secret_name(f"{port}-tls"):
+                raise DeployError(
+                    f"the value tls.{port}Secret cannot change while the cluster runs, because the "
+                    "old and the new pods would not trust the same CA; uninstall the release, and "
+                    "install it with the new value"
+                )
         claim, wanted = spec["volumeClaimTemplates"][0]["spec"], self._values["storage"]
         if claim.get("storageClassName", "") != wanted["className"]:
             raise DeployError("Kubernetes cannot change storage.className of a StatefulSet")
@@ -219,6 +231,8 @@ class Kubernetes(Site):
             done = self._api.request("DELETE", path, options, GONE_OR_CHANGED)
         if done:
             tell(f"replacing {pod.name}")
+        elif pod.is_ready and "recovery" not in self.read("setup"):
+            self._add_members()  # pods that are not members are unready, and exhaust the budget
         return bool(done)
 
     def _start_pods(self) -> str | None:

@@ -64,11 +64,16 @@ def rotate_token(site: Site, name: str) -> None:
 
     wait(obstacle)
     with site.connect() as kv:
-        (user,) = (each for each in kv.access.users() if each.name == USERS[name])
-        for each in user.tokens:
-            if each.label == LABEL and each.id != kept:
-                kv.access.revoke_token(each.id)
-                tell(f"token {each.id} of {user.name} is revoked")
+        _revoke_others(kv, name, kept)
+
+
+def _revoke_others(kv: Client, name: str, kept: int) -> None:
+    """Revoke the earlier tokens of the secret `name`, which a restore can also have revived."""
+    (user,) = (each for each in kv.access.users() if each.name == USERS[name])
+    for each in user.tokens:
+        if each.label == LABEL and each.id != kept:
+            kv.access.revoke_token(each.id)
+            tell(f"token {each.id} of {user.name} is revoked")
 
 
 def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
@@ -107,7 +112,7 @@ def _create_users(site: Site, token: str) -> None:
             else:
                 kv.access.add_user(user, roles=[ROLES[name]])
             if not _is_valid(site, name):
-                _store_token(site, kv, name)
+                _revoke_others(kv, name, _store_token(site, kv, name))
 
 
 def _switch_on(site: Site, token: str) -> str | None:
