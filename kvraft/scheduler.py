@@ -94,7 +94,10 @@ class Origin(NamedTuple):
     is_over_share: Callable[[], bool] = bool
     """Returns whether the client is one of many strangers at its address."""
     is_urgent: bool = False
-    """Whether the handler renews leases, and therefore never counts as heavy."""
+    """Whether the handler renews leases. It never counts as heavy, and the first `FEW_TASKS` tasks
+    that an iteration wakes run even without time. On a busy machine, one wait for a CPU uses up a
+    whole share, and a stream would get a turn less often than its leases expire.
+    """
 
 
 UNKNOWN_ORIGIN: Final = Origin()
@@ -221,10 +224,11 @@ class Scheduler:
             priority = Priority.STRANGER
         elif priority is None:
             priority = _class_of(self.origin, max(self._recent_s, self._clock() - self._since))
-        await self._wait(priority, self.origin.connection)
+        await self._wait(priority, self.origin)
 
-    async def _wait(self, priority: Priority, connection: str) -> None:
+    async def _wait(self, priority: Priority, origin: Origin) -> None:
         own, woken, queued_at = self._classes[priority], asyncio.Event(), self._clock()
+        connection, is_urgent = origin.connection, origin.is_urgent and own is self._light
         queue = own.tasks.setdefault(connection, OrderedDict())
         queue[woken] = None
         if own not in self._in_use:
@@ -236,7 +240,7 @@ class Scheduler:
             await woken.wait()
             # Woken tasks run back to back, followed by `_iterate`, so each ends the previous slice.
             self._switch(None)
-            while own.left_s <= 0:
+            while own.left_s <= 0 and not (is_urgent and own.resumed < FEW_TASKS):
                 woken.clear()
                 await woken.wait()
                 self._switch(None)
@@ -261,7 +265,7 @@ class Scheduler:
         if its origin is heavy or if its recent steps were long, and else as LIGHT. A cancelled
         handler is LIGHT too, because no budget counts the memory that it holds until it ends.
         """
-        connection, is_over_share = origin.connection, origin.is_over_share
+        is_over_share = origin.is_over_share
         recent_s, awaits_turn = 0.0, False
         error: BaseException | None = None
         try:
@@ -270,12 +274,12 @@ class Scheduler:
                     if awaits_turn and error is None:
                         pass
                     elif is_over_share():
-                        yield from self._wait(Priority.STRANGER, connection).__await__()
+                        yield from self._wait(Priority.STRANGER, origin).__await__()
                     elif self.has_time():
                         self._switch(self._light)
                     else:
                         priority = Priority.LIGHT if error else _class_of(origin, recent_s)
-                        yield from self._wait(priority, connection).__await__()
+                        yield from self._wait(priority, origin).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue

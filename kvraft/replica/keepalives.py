@@ -57,7 +57,7 @@ class _Group:
     def __init__(self) -> None:
         self.by_lease: defaultdict[int, list[_KeepAlive]] = defaultdict(list)
         self.expiry_ms: float = inf
-        """The cluster time at which the first of these leases would expire."""
+        """The cluster time at which the first of these leases would expire, if this node leads."""
 
 
 class KeepAlives:
@@ -66,9 +66,10 @@ class KeepAlives:
         limits: ReplicaLimits,
         machine: Callable[[], StateMachine],
         send: Callable[[Command, float, Done], None],
+        is_leader: Callable[[], bool],
     ) -> None:
         """`send` passes a command to the leader, which may be this node."""
-        self._machine, self._send = machine, send
+        self._machine, self._send, self._is_leader = machine, send, is_leader
         self._interval_s = limits.gather_ms / 1000
         self._send_at = -inf
         self.ready: dict[User | None, _Group] = {}
@@ -87,10 +88,8 @@ class KeepAlives:
         is_one = isinstance(bare, LeaseKeepAlive)
         keepalive = Caller(deadline, done) if is_one else _Several(lease_ids, deadline, done)
         self.deadlines.add(keepalive)
-        in_flight, expiry_ms = (
-            self._in_flight.get(user, {}),
-            self._machine().first_expiry_ms(lease_ids),
-        )
+        in_flight = self._in_flight.get(user, {})
+        expiry_ms = self._machine().first_expiry_ms(lease_ids) if self._is_leader() else inf
         ready = self.ready.get(user) or _Group()
         for lease_id in lease_ids:
             group = in_flight.get(lease_id, ready)

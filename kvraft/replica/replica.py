@@ -323,7 +323,9 @@ class Replica:
         self._readers = Readers(consensus, limits, self.timings, self.serving)
         self._forwarder = Forwarder(consensus, limits, first_id)
         renew = partial(self._route, is_renewal=True)
-        self._keepalives = KeepAlives(limits, lambda: self.machine, renew)
+        self._keepalives = KeepAlives(
+            limits, lambda: self.machine, renew, lambda: self._leading is not None
+        )
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)

@@ -326,6 +326,19 @@ async def test_strangers_get_few_steps_however_cheap_they_are() -> None:
     assert max(tasks.spent.values()) == pytest.approx(FEW_TASKS * 1e-6)
 
 
+@pytest.mark.parametrize(("is_urgent", "steps"), [(False, 1), (True, FEW_TASKS)])
+@pytest.mark.asyncio
+async def test_a_few_lease_renewals_run_in_an_iteration_whose_time_is_used_up(
+    is_urgent: bool, steps: int
+) -> None:
+    tasks, step_s = Tasks(), 2 * BUDGET_S  # each step includes a wait for a CPU
+    origins = [Origin(str(number), is_urgent=is_urgent) for number in range(50)]
+
+    await asyncio.gather(*(tasks.paced(step_s, origin=each) for each in origins))
+
+    assert max(tasks.spent.values()) == pytest.approx(steps * step_s)
+
+
 @pytest.mark.asyncio
 async def test_steps_and_tasks_of_one_class_do_not_starve_each_other() -> None:
     tasks = Tasks()

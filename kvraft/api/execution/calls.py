@@ -2,9 +2,9 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import closing, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
@@ -29,6 +29,14 @@ Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
 
 
+class Responses(NamedTuple):
+    """Small responses in their order, some of which may be repetitions."""
+
+    keys: Sequence[int]
+    message: Callable[[int], Any]
+    """Returns the response for a key. Its next call may change the same object."""
+
+
 class Bursts(ABC):
     """A frontend's iterator of requests that can also pass many small messages at once."""
 
@@ -39,8 +47,8 @@ class Bursts(ABC):
         """Return up to `most` of the requests that the iterator would yield without waiting."""
 
     @abstractmethod
-    async def send_all(self, responses: Iterable[Any]) -> None:
-        """Send small responses. Each one is encoded before the next one is taken."""
+    async def send_all(self, responses: Responses) -> None:
+        """Send one or more responses, and encode each distinct one only once."""
 
 
 def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
@@ -48,12 +56,12 @@ def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
     return requests.take_arrived(most) if isinstance(requests, Bursts) else []
 
 
-def sending_all(requests: AsyncIterator[Any], send: Send[T]) -> Send[Iterable[T]]:
+def sending_all(requests: AsyncIterator[Any], send: Send[Any]) -> Send[Responses]:
     """Return a function that sends several small responses, at once if the frontend can."""
 
-    async def send_each(responses: Iterable[T]) -> None:
-        for response in responses:
-            await send(response)
+    async def send_each(responses: Responses) -> None:
+        for key in responses.keys:
+            await send(responses.message(key))
 
     return requests.send_all if isinstance(requests, Bursts) else send_each
 

@@ -5,7 +5,7 @@ that repeats unanswered keepalives therefore costs a node that is behind very li
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from operator import attrgetter
@@ -16,7 +16,7 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.requests import Unreadable
 from kvraft.api.common.requirements import ANY_USER
-from kvraft.api.execution.calls import Calls, Send, arrived
+from kvraft.api.execution.calls import Calls, Responses, Send, arrived
 from kvraft.api.execution.executor import CommandCall, Execution
 from kvraft.core.commands import LeaseKeepAlive, RenewLeases
 from kvraft.core.limits import RENEWED_LEASES
@@ -61,7 +61,7 @@ class KeepAliveStream:
         calls: Calls,
         messages: KeepAliveMessages,
         context: RequestContext,
-        send_all: Send[Iterable[Any]],
+        send_all: Send[Responses],
     ) -> None:
         self._calls, self._messages, self._context = calls, messages, context
         # This queue needs no size limit, because `keepalives_in_flight` limits its keepalives.
@@ -135,7 +135,8 @@ class KeepAliveStream:
 
     async def _answer(self, execution: Execution) -> None:
         response = await self._response_of(execution)
-        await self._reply([(getattr(response, self._messages.lease_field), response)])
+        lease_id = getattr(response, self._messages.lease_field)
+        await self._reply([lease_id], {lease_id: response})
 
     async def _answer_burst(self, burst: _Burst) -> None:
         with closing(burst.execution):
@@ -150,30 +151,30 @@ class KeepAliveStream:
             if ttl_ms not in _NOT_RENEWED:
                 answer = Answer(result_for(lease_id, ttl_ms), outcome.revision, outcome.index)
                 write(lease_id, by_ttl.setdefault(ttl_ms, response_type()), answer)
-        if _NOT_RENEWED.isdisjoint(outcome.result.ttls_ms):
-            await self._reply([(each, by_ttl[ttls_ms[each]]) for each in burst.lease_ids])
-            return
-        skipped = (each for each, ttl_ms in ttls_ms.items() if ttl_ms in _NOT_RENEWED)
-        alone = {each: self._start(self._messages.call(each)) for each in skipped}
         responses = {each: by_ttl.get(ttl_ms) for each, ttl_ms in ttls_ms.items()}
-        for lease_id in burst.lease_ids:
-            if lease_id in alone:
-                responses[lease_id] = await self._response_of(alone.pop(lease_id))
-            await self._reply([(lease_id, responses[lease_id])])
+        skipped = [each for each, ttl_ms in ttls_ms.items() if ttl_ms in _NOT_RENEWED]
+        alone = {each: self._start(self._messages.call(each)) for each in skipped}
+        lease_ids, sent = burst.lease_ids, 0
+        for lease_id, execution in alone.items():
+            # The command can fail the stream, so the earlier responses go first.
+            if (position := lease_ids.index(lease_id, sent)) > sent:
+                await self._reply(lease_ids[sent:position], responses)
+            responses[lease_id], sent = await self._response_of(execution), position
+        await self._reply(lease_ids[sent:], responses)
 
     async def _response_of(self, execution: Execution) -> Any:
         with closing(execution):
             return await execution.response(self._messages.response_type)
 
-    async def _reply(self, responses: Sequence[tuple[int, Any]]) -> None:
-        named = _with_ids(responses, self._messages.lease_field)
-        await self._unanswered.send(named, lambda: CALL_BYTES * (self._in_flight - 1))
-        self._in_flight -= len(responses)
+    async def _reply(self, lease_ids: Sequence[int], responses: Mapping[int, Any]) -> None:
+        """Send a response for each ID. Leases with the same TTL share one message object."""
+        lease_field = self._messages.lease_field
+
+        def message(lease_id: int) -> Any:
+            setattr(response := responses[lease_id], lease_field, lease_id)
+            return response
+
+        in_order = Responses(lease_ids, message)
+        await self._unanswered.send(in_order, lambda: CALL_BYTES * (self._in_flight - 1))
+        self._in_flight -= len(lease_ids)
         self._was_answered.set()
-
-
-def _with_ids(responses: Iterable[tuple[int, Any]], lease_field: str) -> Iterator[Any]:
-    """Yield each response with its lease ID. Leases with the same TTL share one message object."""
-    for lease_id, response in responses:
-        setattr(response, lease_field, lease_id)
-        yield response

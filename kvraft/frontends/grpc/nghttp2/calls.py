@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 
 from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode
-from kvraft.api.execution.calls import Bursts
+from kvraft.api.execution.calls import Bursts, Responses
 from kvraft.api.execution.long_responses import EncodedResponse
 from kvraft.api.execution.methods import Method
 from kvraft.api.execution.strangers import Reservation
@@ -426,8 +426,11 @@ class _TaskCall(_Call, Bursts):
         self._stream.write(self._method.encode(response))
         await self._drain()
 
-    async def send_all(self, responses: Iterable[Any]) -> None:
-        self._stream.write_small(list(map(self._method.encode, responses)))
+    async def send_all(self, responses: Responses) -> None:
+        keys, message = responses
+        encode = self._method.encode
+        encoded = {key: encode(message(key)) for key in set(keys)}
+        self._stream.write_small(list(map(encoded.__getitem__, keys)))
         await self._drain()
 
     async def _drain(self) -> None:
