@@ -73,6 +73,11 @@ FEW_TASKS: Final = 8
 """Number of tasks that an iteration wakes in a class, in addition to twice as many as found time
 in the last iteration. Strangers get no more than this, because their steps cause work afterwards.
 """
+OVERTIME_S: Final = 0.2
+"""The first `FEW_TASKS` tasks of an iteration may exceed the budget by this much if they renew
+leases. On a busy machine, one wait for a CPU uses up the budget, and with one task per iteration,
+a stream would get a turn less often than its leases expire.
+"""
 _ALWAYS_IN_USE: Final = len((Priority.CONSENSUS, Priority.LIGHT))
 
 
@@ -94,10 +99,7 @@ class Origin(NamedTuple):
     is_over_share: Callable[[], bool] = bool
     """Returns whether the client is one of many strangers at its address."""
     is_urgent: bool = False
-    """Whether the handler renews leases. It never counts as heavy, and the first `FEW_TASKS` tasks
-    that an iteration wakes run even without time. On a busy machine, one wait for a CPU uses up a
-    whole share, and a stream would get a turn less often than its leases expire.
-    """
+    """Whether the handler renews leases. It never counts as heavy, and gets `OVERTIME_S`."""
 
 
 UNKNOWN_ORIGIN: Final = Origin()
@@ -240,11 +242,12 @@ class Scheduler:
             await woken.wait()
             # Woken tasks run back to back, followed by `_iterate`, so each ends the previous slice.
             self._switch(None)
-            while own.left_s <= 0 and not (is_urgent and own.resumed < FEW_TASKS):
+            while own.left_s <= (-OVERTIME_S if is_urgent and own.resumed < FEW_TASKS else 0):
                 woken.clear()
                 await woken.wait()
                 self._switch(None)
-            own.tasks.move_to_end(connection)
+            if own.left_s > 0 or next(iter(queue)) is woken:  # an overtaken task keeps its turn
+                own.tasks.move_to_end(connection)
         finally:
             del queue[woken]
             if not queue:

@@ -326,17 +326,42 @@ async def test_strangers_get_few_steps_however_cheap_they_are() -> None:
     assert max(tasks.spent.values()) == pytest.approx(FEW_TASKS * 1e-6)
 
 
-@pytest.mark.parametrize(("is_urgent", "steps"), [(False, 1), (True, FEW_TASKS)])
+@pytest.mark.parametrize(
+    ("is_urgent", "step_s", "steps"),
+    [(False, 25 * MS, 1), (True, 25 * MS, FEW_TASKS), (True, 120 * MS, 2)],
+)
 @pytest.mark.asyncio
 async def test_a_few_lease_renewals_run_in_an_iteration_whose_time_is_used_up(
-    is_urgent: bool, steps: int
+    is_urgent: bool, step_s: float, steps: int
 ) -> None:
-    tasks, step_s = Tasks(), 2 * BUDGET_S  # each step includes a wait for a CPU
+    tasks = Tasks()
     origins = [Origin(str(number), is_urgent=is_urgent) for number in range(50)]
 
     await asyncio.gather(*(tasks.paced(step_s, origin=each) for each in origins))
 
     assert max(tasks.spent.values()) == pytest.approx(steps * step_s)
+
+
+@pytest.mark.asyncio
+async def test_lease_renewals_do_not_starve_another_call_of_their_connection() -> None:
+    tasks = Tasks()
+
+    async def renew(connection: str) -> None:
+        for _ in range(50):
+            await tasks.scheduler.turn()
+            tasks.work(25 * MS, connection)
+
+    async def put() -> None:
+        await tasks.scheduler.turn(Priority.LIGHT)
+        tasks.work(MS, "put")
+
+    await asyncio.gather(
+        tasks.scheduler.pace(renew("a"), Origin("a", is_urgent=True)),
+        tasks.scheduler.pace(put(), Origin("b")),
+        tasks.scheduler.pace(renew("b"), Origin("b", is_urgent=True)),
+    )
+
+    assert tasks.order.index("put") < 5
 
 
 @pytest.mark.asyncio
