@@ -115,7 +115,9 @@ class KeepAlives:
     @property
     def expiry_ms(self) -> float:
         """The cluster time at which the first lease with an unsent keepalive would expire."""
-        return min([each.expiry_ms for each in (*self.ready.values(), *self._repeats)], default=inf)
+        if not (self.ready or self._repeats):
+            return inf
+        return min([each.expiry_ms for each in (*self.ready.values(), *self._repeats)])
 
     def expire(self, now: float) -> None:
         for keepalive in self.deadlines.take_due(now):

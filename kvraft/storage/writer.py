@@ -11,15 +11,15 @@ from kvraft.storage.wal import Batch, WriteAheadLog
 
 IDLE_MARK_S = 0.05
 """After this much idle time, a marker is appended to the WAL to record that it is fully synced."""
-QUICK_MS = 1.0
+QUICK_MS = 2.0
 """If the mean write latency is below this, the WAL is written directly on the event loop. Handing
-the write to a thread took a fifth of a put's latency (measured with 3 processes on 2 cores).
+the write to a thread costs each node four more system calls, and a lone put an eighth of its rate.
 """
 UNKNOWN_MS = 10.0
 """Initial estimate of the write latency, high enough that the first writes use the thread."""
 MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
-HICCUP_MS = 3.0
+HICCUP_MS = 5.0
 STALL_MS = 50.0
 """Write latencies below this value count as at most HICCUP_MS in the mean latency. Such short
 delays often come from a busy CPU, and should not make a fast disk appear slow.

@@ -295,7 +295,7 @@ def test_on_a_fast_disk_the_event_loop_writes_itself(quick):
     assert quick.threads == [threading.main_thread()] * 2
 
 
-@pytest.mark.parametrize("took", [[5.0] * 8, [60.0]], ids=["several slow ones", "a stall"])
+@pytest.mark.parametrize("took", [[5.0] * 12, [60.0]], ids=["several slow ones", "a stall"])
 def test_the_mean_duration_decides_whether_a_disk_is_fast(node, monkeypatch, took):
     took_ms = iter([0.1] * 60 + [40.0] * 2 + [0.1] * 16 + took + [0.1] * 90)
     ways = []
@@ -312,7 +312,7 @@ def test_the_mean_duration_decides_whether_a_disk_is_fast(node, monkeypatch, too
             node.loop.run_one()
 
     first = ways.index("loop")
-    assert 30 < first < 60
+    assert 20 < first < 60
     assert ways[first:79] == ["loop"] * (79 - first), "two hiccups change nothing"
     slow = 78 + len(took)
     assert ways[slow : slow + 4] == ["thread"] * 4
