@@ -34,8 +34,9 @@ class _SharedLease:
 
 
 class AsyncLeasePool:
-    """A pool of leases, each of which expires many stored results. New results with the same
-    retention period are attached to the same lease.
+    """A pool of shared leases. When a lease expires, the store deletes the many stored call results
+    that are attached to it. New results with the same retention period are attached to the same
+    lease.
     """
 
     def __init__(self, kv: AsyncClient) -> None:

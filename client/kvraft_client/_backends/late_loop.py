@@ -39,8 +39,9 @@ The loop counts as blocked if it runs no callback for one interval. With this va
 is detected while every lease still has about half of its TTL left.
 """
 STAGGER_SHARE = 0.25
-"""Fraction of a lease's remaining time within which its renewal starts, however many other clients
-the event loop has.
+"""When an event loop is blocked, the renewals of its clients start one after the other. Each
+lease's renewal starts within this fraction of the lease's remaining time, regardless of the number
+of clients.
 """
 
 
@@ -117,11 +118,13 @@ def _start(run: Callable[[], None]) -> bool:
 
 
 class _LoopMonitor:
-    """The thread that checks one event loop for all of its clients.
+    """The thread that checks whether one event loop is blocked, on behalf of all clients on that
+    loop.
 
-    A loop with hundreds of clients may only be late because it is busy, for example during an
-    outage. If all clients then opened new connections at once, they would keep it from catching up.
-    The monitor therefore starts their renewals one after the other, and only until the loop runs.
+    A loop with hundreds of clients may appear blocked merely because it is busy, for example during
+    an outage. If all clients then opened new connections at once, they would keep the loop from
+    catching up. The monitor therefore starts the clients' lease renewals one after the other, and
+    stops as soon as the loop runs again.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -163,7 +166,9 @@ class _LoopMonitor:
         return {each: pause_s for each in clients if (pause_s := each.poll_s())}
 
     def _check(self, pause_s: float) -> None:
-        """Wait for one interval. If the loop has not run meanwhile, renew until it does."""
+        """Wait for `pause_s` seconds. If the event loop has run no callback in that time, renew its
+        clients' leases until the loop runs again.
+        """
         turned = threading.Event()
         with suppress(RuntimeError):  # The event loop has just been closed.
             self.loop.call_soon_threadsafe(turned.set)
@@ -172,7 +177,9 @@ class _LoopMonitor:
                 self._cover_all(turned, pause_s)
 
     def _cover_all(self, turned: threading.Event, blocked_s: float) -> None:
-        """Start the clients' renewals, also for clients that join while the loop is late."""
+        """Start a lease renewal thread for each client of the blocked event loop, including clients
+        that register while the loop is blocked.
+        """
         covered: set[LoopWatchdog] = set()
         while True:
             self.news.clear()
@@ -250,7 +257,7 @@ class LoopWatchdog:
 
     def poll_s(self) -> float:
         """Return the seconds until the next check of the event loop. If the client needs no more
-        checks, leave the monitor and return 0.
+        checks, unregister it from the loop's monitor thread and return 0.
         """
         with self._caller.lock:
             pause_s = self._pause_s()
@@ -260,14 +267,16 @@ class LoopWatchdog:
             return pause_s
 
     def remaining_s(self) -> float:
-        """Return the seconds until the first lease expires, or a lock must be confirmed."""
+        """Return the seconds until the client's earliest deadline: a lease's expiry, or the time
+        limit for confirming to the store that a lock was received.
+        """
         with self._caller.lock:
             limit_s = ATTACH_S if self._grants else self._limit_s
             return min([limit_s, *(each.remaining_s for each in self._leases)])
 
     def _pause_s(self) -> float:
-        """Return the seconds until the next check of the event loop, or 0 if the watchdog thread
-        should exit. Also forget lost leases, and locks that no longer need a confirmation.
+        """Return the seconds until the next check of the event loop, or 0 if this client needs no
+        more checks. Also forget lost leases, and locks that no longer need a confirmation.
         """
         with self._caller.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
@@ -281,8 +290,9 @@ class LoopWatchdog:
             return self._shortest_s * POLL_SHARE
 
     def cover(self, turned: threading.Event, blocked_s: float, has_sent: threading.Event) -> None:
-        """Keep leases and locks alive until the event loop sets `turned`, for at most `max_block`
-        seconds. The loop has been blocked for `blocked_s`. Set `has_sent` after the first renewal.
+        """Keep leases and locks alive while the event loop is blocked, for at most `max_block`
+        seconds. The loop has already been blocked for `blocked_s` seconds, and sets `turned` when
+        it runs again. This method sets `has_sent` after its first renewal attempt.
         """
         try:
             self._renew_while_blocked(turned, self._caller.now() - blocked_s, has_sent)

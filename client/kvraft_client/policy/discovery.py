@@ -34,7 +34,9 @@ class MemberReport:
     confirm the list with a quorum.
     """
     hearsay: Sequence[str] = ()
-    """Unconfirmed endpoints: reported by nodes without a quorum, announced, or listed earlier."""
+    """Member addresses that no quorum has confirmed in this poll. They come from nodes without a
+    quorum, from member lists that nodes have pushed, or from an earlier poll.
+    """
 
 
 def pause_s(uniform: float) -> float:

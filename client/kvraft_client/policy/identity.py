@@ -43,7 +43,9 @@ unknown outcome. The oldest session is dropped first.
 """
 
 ACKS_A_WINDOW = 32
-"""How many times per window of sequence numbers the client lets the store discard old results.
+"""Number of batches in which the client acknowledges one window of results. The window is the
+number of unacknowledged mutations that a session may have, and an acknowledgement lets the store
+discard the stored results.
 
 Discarding costs work on every node, so concurrent calls acknowledge their results in batches. With
 sequential calls, each request acknowledges the previous result.
@@ -89,8 +91,8 @@ class SessionWindow:
     @property
     def has_room(self) -> bool:
         """Whether the session can take another mutation without exceeding its limit on
-        unacknowledged mutations. The limit is halved while the outcome of the oldest one is
-        unknown.
+        unacknowledged mutations. The limit is halved if the oldest unacknowledged mutation has
+        failed with an unknown outcome.
         """
         first = self.first_unacked
         limit = self._window // 2 if first in self._unresolved else self._window

@@ -18,7 +18,9 @@ from kvraft_client.policy.timers import aligned
 
 
 OUTAGE_AFTER_S = 1.0
-"""Duration of failures at all endpoints after which calls stop retrying. A failover is shorter."""
+"""Seconds for which all endpoints must keep failing before calls stop retrying and wait for the
+outage to end. A normal failover takes less time.
+"""
 
 _UNDECIDED = frozenset({"DEADLINE", "UNKNOWN_RESULT"})
 """The failure reasons that do not show whether the node can serve other calls."""
@@ -34,7 +36,9 @@ class Outage:
         """The times of the first and of the latest failure."""
 
     def failed(self, failure: Failure, now: float) -> None:
-        """Record a failed attempt. Any other cause than an unavailable node ends the outage."""
+        """Record a failed attempt. A failure that shows an unavailable node counts toward the
+        outage, and an inconclusive failure is ignored. Any other failure ends the outage.
+        """
         if failure.reason in _UNDECIDED:
             return
         if not failure.is_node_unavailable or failure.is_misconfigured:
@@ -58,8 +62,9 @@ class Outage:
     def holds(self, attempts: Attempts, addresses: Sequence[str]) -> bool:
         """Return whether a call must wait instead of making its next attempt.
 
-        A node without a quorum still serves stale reads and some administrative requests. A call
-        that may be one of these therefore continues until a node has rejected it.
+        A node without a quorum still serves stale reads and some administrative requests. If some
+        node responds, a call that may be such a request therefore waits only after a node has
+        rejected it.
         """
         if not self.is_on(addresses):
             return False
@@ -68,7 +73,9 @@ class Outage:
         return needs_quorum or len(self.unreached(addresses)) == len(addresses)
 
     def cause(self, addresses: Sequence[str]) -> Failure:
-        """Return the most informative failure, as the failure of a call that was not sent."""
+        """Return the most informative of the endpoints' failures, to report to a waiting call. The
+        result is marked as not sent, because the waiting call sent no request.
+        """
         failures = [self.failures[each] for each in addresses]
         telling = max(failures, key=lambda each: (each.reason is not None, not each.is_refusal))
         return replace(telling, sent=False)
@@ -78,31 +85,41 @@ class Outage:
 
 
 TURN_MIN_S = 0.05
-"""Time between turns at the start of an outage."""
+"""Time between a process's endpoint checks at the start of an outage."""
 TURN_MAX_S = 0.4
-"""Time between turns in a long outage. Most turns end after a port check, which is cheap."""
+"""Time between a process's endpoint checks in a long outage. Most of these checks are cheap,
+because they only probe the port with a plain socket (a port check).
+"""
 DIAL_PAUSE_MAX_S = 3.0
-"""In a long outage, the time between gRPC connection attempts to endpoints that a port check cannot
-rule out, for example because a proxy responds.
+"""In a long outage, the time between gRPC connection attempts to endpoints whose port responds
+although gRPC reaches no node there, for example because a proxy is listening.
 """
 SLOWEST_AFTER_S = 5.0
-"""Age of an outage at which both pauses have grown to their maximum."""
+"""Duration of an outage after which the pauses between endpoint checks and between gRPC connection
+attempts reach `TURN_MAX_S` and `DIAL_PAUSE_MAX_S`.
+"""
 DOWN_MAX_S = 20.0
 """Time after which gRPC tries to connect although all ports seem down. gRPC has its own resolver,
 and may reach a node that the port check does not find.
 """
 TURNS_AT_ONCE = 8
-"""Maximum number of turns in progress. When the nodes return, the clients therefore reconnect only
-as fast as the process and the nodes can complete the connections.
+"""Maximum number of concurrent endpoint checks by the clients of a process. When the nodes return,
+this limit makes the clients reconnect only as fast as the process and the nodes can complete the
+connections.
 """
 TURN_EXPIRY_S = 3.0
-"""Time after which an unfinished turn no longer counts, because its event loop may be blocked."""
+"""Time after which an unfinished endpoint check no longer counts toward `TURNS_AT_ONCE`, because
+the event loop of the checking client may be blocked.
+"""
 POLL_PER_CLIENT_S = 0.008
-"""Time that each waiting client adds to the interval at which the clients ask for a turn. A process
-therefore handles about 100 such requests per second, however many clients it has.
+"""Time that each waiting client adds to the interval at which clients ask for permission to check
+an endpoint. A process therefore handles about 100 such requests per second, however many clients it
+has.
 """
 ELECTION_S = 2.0
-"""Time for which restarted nodes may elect a leader before the clients connect without a quorum."""
+"""Time that restarted nodes get to elect a leader. Only after this time do all waiting clients
+connect to a node that responds but has no quorum.
+"""
 
 
 class Finding(Enum):
@@ -121,11 +138,13 @@ _RESPONDING = (Finding.NO_QUORUM, Finding.SERVING)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Turn:
-    """The permission to check one endpoint."""
+    """Permission for one client to check the health of one endpoint during an outage."""
 
     address: str
     checks_port: bool
-    """Whether to start with a port check, and to stop there if no server responds."""
+    """Whether to probe the port with a plain socket first, and to skip the gRPC connection attempt
+    if no server responds.
+    """
     taken_at: float
 
 
@@ -133,11 +152,14 @@ class Turns:
     """Limits the health checks of the clients that have the same endpoints. Not thread-safe."""
 
     def __init__(self, outage: Outage) -> None:
-        """Start with the outage of the first client that needs turns."""
+        """Initialize the schedule of checks from the failure times of the first client that has
+        detected the outage.
+        """
         self.clients = 0
-        """The number of clients that are asking for turns."""
+        """The number of clients that are polling for permission to check an endpoint."""
         self._findings: dict[str, Finding] = {}
-        """The latest finding for each endpoint, with the most recent one last."""
+        """The result of each endpoint's latest check, ordered from the oldest check to the newest.
+        """
         self._taken_at: dict[str, float] = {}
         self._running: set[Turn] = set()
         self._changed_at = outage.first_at
@@ -146,7 +168,8 @@ class Turns:
         self._dial_due_at = self._dialed_at = outage.last_at
 
     def take(self, now: float, addresses: Sequence[str], unreached: Collection[str]) -> Turn | None:
-        """Return a turn for a client, or None if the client must ask again after `pause_s`.
+        """Give a client permission to check one endpoint, or return None if the client must ask
+        again after `pause_s`.
 
         `unreached` are the client's endpoints at which it has not reached a node.
         """
@@ -164,7 +187,10 @@ class Turns:
     def _promising(
         self, now: float, addresses: Sequence[str], unreached: Collection[str]
     ) -> str | None:
-        """Return an endpoint at which another client has got further than this client."""
+        """Return an endpoint at which another client has found a node with a quorum. Failing that,
+        and once the nodes have had time for an election, return an endpoint in `unreached` at which
+        a node without a quorum has responded. Otherwise return None.
+        """
         is_settled = now - self._changed_at >= ELECTION_S
         for wanted, among in (
             (Finding.SERVING, addresses),
@@ -203,16 +229,20 @@ class Turns:
         self._findings[address] = finding
 
     def finish(self, turn: Turn) -> None:
-        """Record that a turn is over."""
+        """Record that a client has finished its endpoint check."""
         self._running.discard(turn)
 
     def pause_s(self, now: float, uniform: float) -> float:
-        """Return the seconds after which a client should ask for a turn again, with jitter."""
+        """Return the seconds after which a client should ask again for permission to check an
+        endpoint, with jitter.
+        """
         jitter = 1 + uniform / 2
         shared_s = aligned(self.clients * POLL_PER_CLIENT_S * jitter, now)
         return max(self._grown(now, TURN_MAX_S) * jitter, shared_s)
 
     def _grown(self, now: float, longest_s: float) -> float:
-        """Return a pause that grows with the outage, so that a short outage ends promptly."""
+        """Return a pause that grows with the outage's duration, up to `longest_s`, so that clients
+        notice the end of a short outage promptly.
+        """
         share = min(1.0, (now - self._changed_at) / SLOWEST_AFTER_S)
         return max(TURN_MIN_S, longest_s * share**2)

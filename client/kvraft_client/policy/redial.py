@@ -1,7 +1,8 @@
 """Decides when the client opens another connection to an endpoint that fails to serve it.
 
 One address can lead to several nodes, as a Kubernetes service, a load balancer or a DNS name with
-several records does. A connection stays with its node, so only a new connection can reach another.
+several records does. An open connection always leads to the same node, so only a new connection can
+reach a different node.
 """
 
 from math import inf
@@ -13,8 +14,9 @@ after a leader's crash is shorter, and therefore causes no new connection.
 PAUSE_MAX_S = 2.0
 """Time between new connections during a long outage."""
 QUICK_DIALS = 12
-"""Number of connections after which the pause starts to double. If each connection has a chance of
-1/3 to reach a failed node, all of them do so in one of 500,000 outages.
+"""Number of new connections after which the pause between connections starts to double. If one of
+three nodes behind an address has failed, the probability that this many connections all reach the
+failed node is about 1 in 500,000.
 """
 
 
@@ -26,9 +28,11 @@ class Redials:
     """
 
     def __init__(self) -> None:
-        """Start with a trusted connection."""
+        """Start with no new connection scheduled, because no call has failed yet."""
         self.due_at = inf
-        """The earliest time for a new connection. Infinite while the present one is trusted."""
+        """The earliest time for a new connection. Infinite while the current connection is
+        considered healthy.
+        """
         self._dials = 0
 
     @property

@@ -436,7 +436,9 @@ class RetrySettings:
     until an expired certificate is replaced.
     """
     leaves_full_nodes: bool = False
-    """Whether OVERLOAD concerns only the node that reports it, so that another node is tried."""
+    """Whether to try another endpoint immediately after an OVERLOAD error. Suits requests for which
+    the error concerns only the node that reports it.
+    """
     resend_s: float = 300.0
     """Seconds after the first attempt during which a mutation may be retried. The store remembers
     an idempotency key for twice this long, so a retry can never apply the mutation twice.
@@ -538,7 +540,9 @@ _ROUNDS: dict[str | None, int] = {
 }
 _ELSEWHERE = frozenset({"NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", "CORRUPT", OTHER_CLUSTER})
 _UNFIT_NODE = frozenset({None, "NO_QUORUM", "SHUTTING_DOWN"})
-"""The failure reasons after which another node behind the same address may be able to serve."""
+"""The failure reasons after which a new connection to the same address may help, because a load
+balancer may route that connection to a healthy node.
+"""
 
 
 def may_retry(failure: Failure, effect: Effect) -> bool:
@@ -581,7 +585,9 @@ class Attempts:
         self.has_fresh_token = False
         """Whether the client has logged in or read its token file again for this call."""
         self.token_checked_at = now
-        """When the call last took the client's token. A later login makes that token outdated."""
+        """The time as of which this call's access token is known to be current. If the client has
+        logged in since then, a retry will carry a newer token.
+        """
         self._unreached: dict[str, Failure] = {}
         """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False

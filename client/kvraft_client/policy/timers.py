@@ -5,8 +5,9 @@ GRID_S = 1 / 16
 
 
 def aligned(pause_s: float, now: float) -> float:
-    """Shorten a pause by less than `GRID_S`, so that it ends together with other pauses.
+    """Shorten a pause so that it ends at a multiple of `GRID_S` on the clock, together with the
+    pauses of other clients.
 
-    The result is negative if the pause is too short to reach the next instant.
+    The result is negative if the pause is too short to reach the next multiple.
     """
     return pause_s - (now + pause_s) % GRID_S
