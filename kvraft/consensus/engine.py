@@ -150,7 +150,10 @@ class RaftEngine:
         shared.disk.kick()
 
     def _floor_in_log(self) -> int:
-        """Return the index of the serving floor, or 0 if a crash has lost its entry or its term."""
+        """Return the index up to which a restart must replay the log before serving data.
+
+        Return 0 if a crash has lost that entry, or the term in which it was known to be committed.
+        """
         floor, shared = self.serving_floor, self._shared
         has_entry = shared.journal.term_at(floor.log_index) == floor.term
         return floor.log_index if has_entry and floor.known_in <= shared.term else 0

@@ -178,7 +178,9 @@ class Hello:
     is_copy: bool = False
     """Whether the sender runs on a copy of its data directory, and waits for a new disk ID."""
     frontends: Frontends | None = None
-    """None for releases 0.1 to 0.3, which do not serve the etcd API."""
+    """The sender's client connection details; None for releases 0.1 to 0.3, which do not serve the
+    etcd API.
+    """
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether `disk_id` is the sender's current disk ID or its pending new ID."""
@@ -249,10 +251,13 @@ class Listed(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Applying:
-    """An entry that takes several slices to apply. Later entries wait, but Raft goes on."""
+    """A log entry that is applied in several time slices.
+
+    Later entries wait until it is complete, but elections and replication continue.
+    """
 
     step: Callable[[], object | None]
-    """Works for one slice. Returns the entry's result, or None if more work is left."""
+    """Continues applying for one time slice. Returns the entry's result, or None if unfinished."""
 
 
 class Application(Protocol):
@@ -406,7 +411,7 @@ class Consensus(LinkListener, Protocol):
         """Propose an entry, to be sent in the next tick. Leader only; `done` is called once."""
 
     def continue_applying(self) -> bool:
-        """Work on the entry that is `Applying` for one slice, and return whether more is left."""
+        """Continue the partly applied entry for one time slice; return whether work remains."""
 
     @property
     def term(self) -> int:
@@ -424,10 +429,13 @@ class Consensus(LinkListener, Protocol):
 
     @property
     def serving_floor(self) -> ServingFloor:
-        """The stored serving floor. A restart applies the log up to it, if the entry is there."""
+        """The stored log position that a restarted node must apply again before it serves data.
+
+        A restart replays the log up to this position, if the log still contains that entry.
+        """
 
     def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
-        """Make an applied entry the serving floor. The call blocks until the floor is durable."""
+        """Store the applied entry `index` as the new `serving_floor`; block until it is durable."""
 
     def status(self) -> ConsensusStatus:
         """Return the current consensus status; the call is cheap."""

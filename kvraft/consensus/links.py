@@ -216,7 +216,7 @@ class Links:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
-        """Return the handshake with its disk IDs replaced by the peer's latest known IDs."""
+        """Return a copy of a peer's handshake, updated with the peer's latest known disk IDs."""
         before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
             # The peer may have announced a new disk ID after it sent this handshake.

@@ -10,7 +10,7 @@ from typing import NamedTuple
 HISTORY_SAMPLES = 180
 """Number of samples that a node keeps. It takes one with each status report, once per second."""
 CURRENT_S = 2.5
-"""Time for which a member's last activity stands in for a late status report."""
+"""Time for which a member's last reported activity is reused if its next report is late."""
 
 
 class Activity(NamedTuple):

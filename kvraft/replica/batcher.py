@@ -55,7 +55,7 @@ def goes_first(command: Command, machine: StateMachine) -> bool:
 
 
 def renewed_by(command: Command) -> tuple[int, ...]:
-    """Return the IDs of the leases that a command without a caller renews."""
+    """Return the IDs of the leases that a command renews. It must not be wrapped in `As`."""
     if isinstance(command, LeaseKeepAlive):
         return (command.lease_id,)
     return command.lease_ids if isinstance(command, RenewLeases) else ()
@@ -274,8 +274,10 @@ class Batcher:
         self.queue_bytes += waiting.size
 
     def _has_urgent_room(self, size: int) -> bool:
-        """Return whether the high-priority commands alone leave room in the queue's reserve. Other
-        commands can use that reserve too, but must not keep out the keepalives.
+        """Return whether a high-priority command of `size` bytes fits into the queue's reserve.
+
+        Only high-priority commands are counted. Other commands can use that reserve too, but must
+        not keep out the keepalives.
         """
         first, limits = self._first, self._limits
         return (
@@ -311,8 +313,8 @@ class Batcher:
         """Return whether the uncommitted log entries leave room for another proposal.
 
         One extra entry may follow an entry with one command, unless the commit delay is active.
-        This saves a lock release from waiting for another client's request to commit. Further
-        entries need a wider window, which only distant followers open.
+        This saves a lock release from waiting for another client's request to commit. More entries
+        are allowed in flight only if the round trip to the followers is long.
         """
         flights, limits = self._in_flight, self._limits
         count, least = len(flights), limits.entries_in_flight
@@ -395,9 +397,10 @@ class Batcher:
         return failure
 
     def _take(self, now: float, costs: EntryCosts) -> tuple[list[_Waiting], int]:
-        """Take the commands for one entry, and return their cost. No queue can starve the other.
+        """Dequeue the commands for one log entry, and return them with their estimated apply cost.
 
-        The first command of each queue always fits, even if it is as large as an entry.
+        The high-priority queue and the normal queue share the entry, so neither can starve the
+        other. The first command of each queue always fits, even if it is as large as an entry.
         """
         limits, size, cost = self._limits, 0, 0
         batch: list[_Waiting] = []

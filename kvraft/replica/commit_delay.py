@@ -11,15 +11,15 @@ from math import inf
 from kvraft.replica.limits import ReplicaLimits
 
 DECAY = 0.95
-"""Factor by which the target queue length falls with each entry."""
+"""Factor by which the number of commands to wait for decreases with each log entry."""
 MAX_TARGET = 32
-"""This many commands never wait: a larger entry would save less time than the delay costs."""
+"""Maximum number of commands to wait for. A larger entry saves less than the delay costs."""
 IDLE_S = 0.1
 """After this much time without an entry, the earlier entries no longer predict the load."""
 
 
 class CommitDelay:
-    """Waits until the queue has half as many commands as the largest recent entry."""
+    """Delays a proposal until half as many commands are queued as the largest recent entry had."""
 
     def __init__(self, limits: ReplicaLimits, wake_in: Callable[[float], None]) -> None:
         self._delay_s = limits.commit_delay_ms / 1000

@@ -1,4 +1,7 @@
-"""Tracks which members enforce access control. A member that lags may still serve strangers."""
+"""Tracks which members enforce access control.
+
+A lagging member may not have applied the switch yet, and may still serve unauthenticated clients.
+"""
 
 from typing import Final
 
@@ -8,11 +11,14 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.forwarding import Enforcing, encode
 
 SINCE_VERSION: Final = 6
-"""The first version whose nodes confirm the access mode."""
+"""The first version whose nodes tell their peers that they enforce access control."""
 
 
 class Confirmations:
-    """Exchanges `Enforcing` messages, which members send after a switch and once per second."""
+    """Exchanges `Enforcing` messages, with which members confirm that access control is on.
+
+    Members send them when access control is switched on, and then once per second.
+    """
 
     def __init__(self, consensus: Consensus, name: str, *, requires_access: bool) -> None:
         self._consensus, self._name, self._requires_access = consensus, name, requires_access
@@ -21,7 +27,10 @@ class Confirmations:
         """Whether this process was up to date when access control was last switched on."""
 
     def tell(self, machine: StateMachine) -> None:
-        """Confirm the mode ON to the peers. The serving floor must already record the mode."""
+        """Tell the peers that this node enforces access control, if it is on.
+
+        The mode must already be saved on disk (in the serving floor), so that it survives a crash.
+        """
         if machine.access.mode is not Mode.ON:
             return
         message = encode(Enforcing(machine.index, self._requires_access))
@@ -33,11 +42,12 @@ class Confirmations:
         self._newest[peer] = message
 
     def unconfirmed(self, machine: StateMachine, mode_index: int) -> list[str]:
-        """Return the members that have not confirmed the mode ON that began at `mode_index`.
+        """Return the members that have not confirmed that they enforce access control.
 
-        A member that was added later needs no confirmation, because it serves nothing until it has
-        caught up. A member of an older release cannot confirm. It is listed only after a switch, so
-        that the rolling upgrade of a closed cluster causes no warning.
+        `mode_index` is the log index at which access control was switched on. A member that was
+        added later needs no confirmation, because it serves nothing until it has caught up. A
+        member of an older release cannot confirm. It is listed only if this process saw the switch,
+        so that a rolling upgrade with access control already on causes no warning.
         """
         if machine.access.mode is not Mode.ON:
             return []

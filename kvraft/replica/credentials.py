@@ -1,4 +1,4 @@
-"""What a client has presented, what its request needs, and the check of one against the other."""
+"""Client credentials (tokens and certificates), and their checks against required permissions."""
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
@@ -15,9 +15,13 @@ from kvraft.core.results import Refused
 from kvraft.core.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, AccessDenial, Rights, lacks
 
 Check = Callable[[StateMachine, Rights], AccessDenial | None]
-"""Returns why a valid caller may not see a state, or None if it may."""
+"""An access check. Given the state and an authenticated caller's rights, it returns why the request
+is denied, or None if it is allowed.
+"""
 Requirement = Grant | Check
-"""What a read, a watch or an operator's call needs, in addition to a valid credential."""
+"""The permission that a read, a watch or an operator's call needs, in addition to a valid
+credential.
+"""
 UnixClock = Callable[[], int]
 """Returns the wall-clock time in milliseconds, or 0 if the node has no wall clock."""
 T = TypeVar("T")
@@ -59,17 +63,19 @@ _LOGIN_KINDS: Final = {each.encode(): each for each in LoginKind}
 
 
 class LoginUse:
-    """The token of a login, as one call or stream uses it."""
+    """A login token, together with the state that one call or stream keeps for it."""
 
     __slots__ = ("_admitted", "digest", "kind")
 
     def __init__(self, kind: LoginKind, digest: bytes) -> None:
         self.kind, self.digest = kind, digest
         self._admitted: Caller | None = None
-        """The caller of a timed login that was found valid. The store forgets expired logins."""
+        """The user behind a `TIMED` token, cached once the token was found valid. The call may
+        outlast the token's expiry, after which the store forgets the login.
+        """
 
     def caller(self, access: Access, unix_ms: UnixClock) -> Caller | None:
-        """Return the user and the password behind a stored login, unless the login has ended."""
+        """Return the user and credential that logged in, or None if the login has ended."""
         if self._admitted is not None:
             return self._admitted
         login = access.login(self.digest)
@@ -85,17 +91,17 @@ class LoginUse:
         return self._admitted if login is None else login.caller
 
     def again(self) -> "LoginUse":
-        """Return the same token for another call."""
+        """Return a copy of this token for a new call, without the cached result of validation."""
         return LoginUse(self.kind, self.digest)
 
     def ends_unix_ms(self, access: Access) -> int:
-        """Return the time at which a stream must end, or 0 for never."""
+        """Return the Unix time in ms at which a stream with this token must end, or 0 for never."""
         login = access.login(self.digest) if self.kind is LoginKind.REVOCABLE else None
         return 0 if login is None else login.expires_unix_ms
 
 
 class Credential(NamedTuple):
-    """A client's token or certificate. It holds no secret, and is judged again for each request."""
+    """A client's token or certificate. It holds no secret, and is rechecked for each request."""
 
     kind: str = "none"
     """One of "none", "token" and "certificate"."""
@@ -104,9 +110,9 @@ class Credential(NamedTuple):
     is_recovery: bool = False
     """Whether the token is this node's recovery token."""
     login: LoginUse | None = None
-    """Set for the token of a stored login."""
+    """The login token, if it is of a kind that the cluster stores; otherwise None."""
     is_derived: bool = False
-    """Whether the token is the one that is derived from a password."""
+    """Whether this is a login token that is derived from the password instead of stored."""
 
     @classmethod
     def of_token(cls, token: bytes) -> "Credential":
@@ -122,8 +128,9 @@ class Credential(NamedTuple):
     def of_certificate(cls, others: Iterable[str], common: Sequence[str] = ()) -> "Credential":
         """Return the credential of a verified client certificate.
 
-        `others` are its URIs and DNS names, and `common` its common names. Of several common names,
-        etcd uses the last, and a certificate name of any kind matches the first.
+        `others` are the certificate's URIs and DNS names, and `common` its common names. If there
+        are several common names, the last is matched as a common name, as in etcd. The first is
+        matched against the users' general certificate names, like a URI or a DNS name.
         """
         return cls("certificate", (*map(CommonName, common[-1:]), *others, *common[:1]))
 
@@ -134,7 +141,10 @@ class Credential(NamedTuple):
         return login.digest if login is not None and login.kind is LoginKind.REVOCABLE else None
 
     def for_new_call(self, access: Access, unix_ms: UnixClock) -> "Credential":
-        """Return this stored login for one call, which a timed login admits if it is valid now."""
+        """Return a copy of this login credential for one new call.
+
+        A `TIMED` token is validated now. If it is valid, it stays valid for the whole call.
+        """
         assert self.login is not None, "other credentials have no state"
         login = self.login.again()
         login.caller(access, unix_ms)
@@ -152,7 +162,7 @@ class Credential(NamedTuple):
         return None
 
     def wrap(self, access: Access, command: BareCommand) -> Command:
-        """Return a command in the name of this credential's user, if there is one."""
+        """Return the command wrapped with this credential's user, or unchanged if there is none."""
         caller = self.caller(access)
         return command if caller is None else As(caller, command)
 
@@ -174,7 +184,7 @@ class Credential(NamedTuple):
     def denial(
         self, machine: StateMachine, requirement: Requirement, unix_ms: UnixClock
     ) -> AccessDenial | None:
-        """Return why the mode ON refuses a request with this credential, or None."""
+        """Return why a request with this credential is denied if access control is on, or None."""
         rights = self.rights(machine.access, unix_ms)
         if rights is None:
             return self.rejection(machine.access)
@@ -183,7 +193,7 @@ class Credential(NamedTuple):
         return requirement(machine, rights)
 
     def rejection(self, access: Access) -> AccessDenial:
-        """Return the denial for this credential, given that it is not valid."""
+        """Return the authentication error for this credential, which must be invalid."""
         if self.login is not None or (self.is_derived and self.caller(access) is None):
             return ENDED_LOGIN
         if self.caller(access) is not None:
@@ -202,18 +212,20 @@ class Credential(NamedTuple):
 ABSENT: Final = Credential()
 """The credential of a client that has sent neither a token nor a certificate."""
 OUTLIVED: Final = Credential("token", (b"",), is_derived=True)
-"""Replaces a derived token at a node whose logins have a lifetime. It identifies nobody."""
+"""An invalid credential that matches no user. A node whose logins have a limited lifetime uses it
+in place of a password-derived token, which would never expire.
+"""
 
 
 # -- Open streams
 
 
 class Permit(NamedTuple):
-    """The client of a watch or a waiting lock request."""
+    """The credential of the client of a watch or a waiting lock request, and a denial callback."""
 
     credential: Credential = ABSENT
     report: Callable[[AccessDenial], None] | None = None
-    """Called when the stream is refused, or would be refused but for a dry run."""
+    """Called when the stream is denied access, even if dry-run mode only reports the denial."""
 
 
 ANONYMOUS_PERMIT: Final = Permit()
@@ -223,26 +235,31 @@ class Permits(Generic[T]):
     """Checks open streams again whenever rights change, a token expires or a login ends."""
 
     def __init__(self, unix_ms: UnixClock, end: Callable[[T, Refused], None]) -> None:
-        """`end` must close a stream that has lost its right."""
+        """`end` is the callback that closes a stream whose client is no longer authorized."""
         self._unix_ms, self._end = unix_ms, end
         self._streams: dict[T, tuple[Permit, Requirement]] = {}
         self._reported: set[T] = set()
-        """The streams that the present dry run has reported."""
+        """The streams whose denial has already been reported since dry-run mode was switched on."""
         self._checked = -1
-        """The access revision at which all streams were last checked."""
+        """The revision of the access control state at which all streams were last checked."""
         self._of_logins: dict[bytes, set[T]] = {}
-        """The streams of each revocable login. Any user can log out, so that checks only these."""
+        """The open streams of each revocable login, by token digest. Any user can log out, so a
+        logout must recheck only that login's streams.
+        """
         self._checked_logins: tuple[Logins | None, int] = (None, 0)
-        """The table of logins, and its number of removals, when these streams were last checked."""
+        """The login table and its removal count at the last check for ended logins."""
         self.expires_unix_ms = 0
         """The earliest expiry of a checked stream's token, or 0."""
         self.unchecked: dict[T, None] = {}
-        """The streams that a `review` has left for later. They must send nothing until then."""
+        """The streams whose check `review` has deferred. They must send nothing until checked."""
 
     def add(
         self, stream: T, permit: Permit, requirement: Requirement, machine: StateMachine
     ) -> None:
-        """Track a stream that has passed its first check, which a dry run has reported already."""
+        """Track a stream whose initial access check is done.
+
+        In dry-run mode, that check has already reported any denial, so it is not reported again.
+        """
         self._streams[stream] = (permit, requirement)
         if digest := permit.credential.revocable_login:
             self._of_logins.setdefault(digest, set()).add(stream)
@@ -264,9 +281,10 @@ class Permits(Generic[T]):
         self.unchecked.pop(stream, None)
 
     def review(self, machine: StateMachine, most: int | None = None) -> bool:
-        """End the streams that have lost their right. Costs nothing if nothing has changed.
+        """End the streams whose clients are no longer authorized. Cheap if nothing has changed.
 
-        Checks at most `most` streams. Returns True if it has made others `unchecked`.
+        After a change of rights, checks at most `most` streams, and puts the rest into `unchecked`.
+        Returns True if this call has deferred any checks in that way.
         """
         access, expires = machine.access, self.expires_unix_ms
         if access.revision == self._checked and not (expires and expires <= self._unix_ms()):
@@ -282,7 +300,7 @@ class Permits(Generic[T]):
         return bool(self.unchecked)
 
     def check_now(self, stream: T, machine: StateMachine) -> None:
-        """Check a stream if it is `unchecked`."""
+        """Check a stream's authorization now, if `review` has deferred that check."""
         if stream in self.unchecked:
             del self.unchecked[stream]
             if stream not in self._reported:
@@ -316,7 +334,7 @@ class Permits(Generic[T]):
 
 
 def all_of(grants: Iterable[Grant]) -> Check:
-    """Return the requirement of a request that needs several grants."""
+    """Return an access check that passes only if the caller has all of the given permissions."""
     needed = tuple(grants)
 
     def check(_machine: StateMachine, rights: Rights) -> AccessDenial | None:

@@ -19,8 +19,8 @@ HISTORY_LEAST_BYTES = 32 << 20
 HISTORY_STEP_BYTES = 16 << 20
 """The default size is a multiple of this, so that it ignores small changes of a memory limit."""
 SPARE_SHARE = 16
-"""The default is halved while less than 1/16 of the memory is left for new keys, so that it never
-makes the store reject writes. It grows again only with twice that margin.
+"""The default history size is halved while less than 1/16 of the memory is left for new keys, so
+that the history never makes the store reject writes. It grows again only if 2/16 would be left.
 """
 
 
@@ -39,7 +39,7 @@ class DefaultsProposer:
         self._submitted = False
 
     def step(self, machine: StateMachine) -> None:
-        """Propose new defaults if the quota, the memory or the store's size requires them."""
+        """Propose a new default history size if the quota, memory or store size calls for one."""
         if machine.version < LONG_HISTORY_SINCE or self._submitted:
             return
         memory, present = self._admission.memory, machine.limits.default_history_bytes

@@ -1,6 +1,7 @@
-"""Announces the expiry of tokens before it locks out an application or the last administrator.
+"""Warns of expiring tokens before they lock out an application or the last administrator.
 
-Every user can read a node's warnings and anybody its metrics, so they name no user and no token.
+Every user can read a node's warnings, and anybody can read its metrics, so neither names a user or
+a token.
 """
 
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from kvraft.formats.printable import printable_time
 from kvraft.problems import Code, Problem
 
 NOTICE_MS: Final = 14 * 86_400_000
-"""A node warns this long before a token expires, or for half of a shorter-lived token's life."""
+"""A node warns this long before a token expires, but for at most half of the token's lifetime."""
 
 
 class ExpiringToken(NamedTuple):
@@ -27,7 +28,7 @@ class ExpiringToken(NamedTuple):
 
 
 class Expiries:
-    """The expiry times in one revision of the access state."""
+    """The expiry times of credentials, computed from one revision of the access control state."""
 
     def __init__(self, access: Access) -> None:
         self._access, self._revision = access, access.revision
@@ -37,16 +38,18 @@ class Expiries:
             (each for each in found if each.token.expires_unix_ms),
             key=lambda each: each.token.expires_unix_ms,
         )
-        """The tokens of enabled users that expire and have no successor, the earliest first."""
+        """The expiring tokens of enabled users, the earliest first. A token is omitted if a newer
+        token with the same label lasts at least as long.
+        """
         admins = (user for user in users if access.rights_of(user).is_admin)
         ends = [each.expires_unix_ms for user in admins for each in user.credentials]
         self.has_permanent_admin = 0 in ends
         """Whether an enabled administrator has a credential that never expires."""
         self.admin_unix_ms = max(ends) if ends and all(ends) else None
-        """When the last credential of an administrator expires. None if one of them never does."""
+        """Time at which the last administrator credential expires; None if any never expires."""
 
     def of(self, access: Access) -> "Expiries":
-        """Return this object if it describes `access`, and a new one otherwise."""
+        """Return this object if it is up to date with `access`, or else recompute the expiries."""
         is_current = access is self._access and access.revision == self._revision
         return self if is_current else Expiries(access)
 
@@ -55,7 +58,7 @@ class Expiries:
         return [each for each in self.tokens if each.is_due(unix_ms)]
 
     def problems(self, unix_ms: int) -> Iterator[Problem]:
-        """Yield the warnings. With access control off, an expiry locks nobody out."""
+        """Yield warnings about expiring credentials, unless access control is off."""
         if self._access.mode is Mode.OFF:
             return
         if (last := self.admin_unix_ms) is not None and last - unix_ms <= NOTICE_MS:
@@ -67,7 +70,10 @@ class Expiries:
 
 
 def _latest_tokens(user: User) -> list[Credential]:
-    """Return a user's tokens, without those whose label has a newer token that lasts longer."""
+    """Return a user's tokens, except those superseded by a newer token.
+
+    A token is superseded if a newer one has the same label and lasts at least as long.
+    """
     found: list[Credential] = []
     lasts: dict[str, float] = {}
     for token in reversed(user.tokens):

@@ -28,18 +28,20 @@ class Health(NamedTuple):
     reachable: frozenset[str]
     current: frozenset[str]
     alive: frozenset[str]
-    """Also the members that are later than usual, but not too late to sustain a quorum."""
+    """The reachable members, plus those whose heartbeat responses are later than usual but still
+    early enough to sustain a quorum.
+    """
 
 
 class FollowerHealth:
-    """Compares each member's heartbeat responses with its own recent delay.
+    """Judges whether each member is reachable, relative to its recent heartbeat response times.
 
     A fixed limit would either count a slow member as dead although writes commit through it, or
     count a fast member as alive long after it has stopped.
     """
 
     def __init__(self, commit_index: int, contact_max_ms: int) -> None:
-        """`contact_max_ms` is the longest delay with which a member can sustain a quorum."""
+        """`contact_max_ms` is the longest heartbeat response delay that can sustain a quorum."""
         self._commits = deque([commit_index], maxlen=POLLS_KEPT)
         self._contact_max_ms = contact_max_ms
         self._contacts: dict[str, deque[_Contact]] = {}

@@ -109,7 +109,9 @@ class Report:
     free_disk_bytes: int | None = None
     """The free space on the sender's disk; None if unknown. Release 0.3 does not send it."""
     waits: tuple[tuple[str, str], ...] = ()
-    """From the leader, each member that waits for a promotion or a replacement, with the reason."""
+    """The members whose promotion or replacement is waiting, each with the reason. Only the leader
+    sends this list.
+    """
     is_peer_port_open: bool = False
     """Whether other hosts can use the sender's peer port without a node's certificate."""
     activity: Activity | None = None
@@ -429,7 +431,10 @@ class Forwarder:
         self.deadlines.add(sent)
 
     def _reads_force(self, leader: str) -> bool:
-        """Return whether the leader can decode a forced removal. Release 0.3 needs no force."""
+        """Return whether the leader's release can decode the `force` flag of a member removal.
+
+        A leader of release 0.3 removes the member without that flag.
+        """
         hello = self._consensus.known_peers().get(leader)
         return hello is not None and records_replacements(hello.command_version)
 

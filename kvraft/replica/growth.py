@@ -25,7 +25,7 @@ def growth_warnings(status: ConsensusStatus) -> list[Problem]:
 def unsafe_growth(
     present: Configure, wanted: Configure, status: ConsensusStatus, heard: Mapping[str, PeerReport]
 ) -> RequestFailure | None:
-    """Return the refusal of a change that adds too many members for a node without `rejoin`."""
+    """Return an error if a change adds too many members while some member lacks `rejoin = true`."""
     sizes = {
         name: int(problem.fields["initial_members"])
         for name, (_, report) in heard.items()

@@ -94,7 +94,7 @@ class Node(Protocol):
     watches: WatchHub
     locks: LockHub
     retries: Retries
-    """Submits and reads like this node, but waits for a leader and repeats failed attempts."""
+    """A wrapper for writes and reads that waits for a leader and retries failed attempts."""
     contention: Contention
     timings: Timings
     applied_at: float
@@ -139,11 +139,11 @@ class Node(Protocol):
         ...
 
     def unconfirmed_members(self) -> list[str]:
-        """Return the members that have not confirmed to this node that they enforce the mode ON."""
+        """Return the members that have not told this node that they enforce access control."""
         ...
 
     def expiries(self) -> Expiries:
-        """Return when tokens and the administrators' credentials expire, by the local state."""
+        """Return the expiry times of tokens and administrator credentials in the local state."""
         ...
 
     def endpoints(self) -> Mapping[str, str]:
@@ -199,6 +199,7 @@ class Node(Protocol):
     def open_backup(self, *, is_incomplete: bool) -> BackupReader:
         """Open the newest snapshot file. Call this right after `take_snapshot` has completed.
 
-        With `is_incomplete`, the file says that its node had not caught up with the cluster.
+        With `is_incomplete`, the file's header records that this node had not caught up with the
+        cluster.
         """
         ...

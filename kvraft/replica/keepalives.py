@@ -33,7 +33,7 @@ def result_for(lease_id: int, ttl_ms: int) -> LeaseResult | Refused:
 
 
 class _Several(_KeepAlive):
-    """The caller of a `RenewLeases`. Its leases can be spread over several renewals."""
+    """A pending `RenewLeases` request, whose leases may be renewed by several merged commands."""
 
     __slots__ = ("_lease_ids", "denial", "left", "ttls_ms")
 
@@ -44,13 +44,13 @@ class _Several(_KeepAlive):
         self.denial: AccessDenial | None = None
 
     def answer(self, last: Answer) -> Answer:
-        """Return the answer for all leases, given the answer of the last renewal."""
+        """Return the combined response for all leases; `last` is the last command's response."""
         result = RenewalResult(tuple(map(self.ttls_ms.__getitem__, self._lease_ids)))
         return Answer(result, last.revision, last.index, self.denial)
 
 
 class _Group:
-    """Keepalives of one caller, by lease ID."""
+    """The pending keepalives of one user, by lease ID."""
 
     __slots__ = ("by_lease", "expiry_ms")
 
@@ -75,12 +75,17 @@ class KeepAlives:
         self.ready: dict[User | None, _Group] = {}
         """The keepalives that the next `flush` sends."""
         self._in_flight: dict[User | None, dict[int, _Group]] = {}
-        """For each renewal in flight, the group that collects the keepalives which repeat it."""
+        """By user and lease ID, the keepalives that arrived while a renewal of that lease was in
+        flight. They wait for the next renewal.
+        """
         self._repeats: set[_Group] = set()  # those of the above that are not empty
         self.deadlines: Deadlines[_KeepAlive] = Deadlines()
 
     def add(self, command: Command, deadline: float, done: Done) -> None:
-        """Accept a keepalive or a `RenewLeases`, which may name its caller. Call `flush` next."""
+        """Queue a `LeaseKeepAlive` or `RenewLeases`, optionally wrapped in `As`.
+
+        Call `flush` next.
+        """
         user, bare = (
             (command.caller, command.command) if isinstance(command, As) else (None, command)
         )
@@ -157,7 +162,7 @@ class KeepAlives:
     def _answer(
         self, user: User | None, leases: dict[int, list[_KeepAlive]], answer: Answer
     ) -> None:
-        """Give each keepalive its lease's part of a renewal's result."""
+        """Complete each waiting keepalive with the result for its lease from a renewal command."""
         result = answer.result
         is_merged = isinstance(result, RenewalResult)
         ttls_ms = (
@@ -197,7 +202,10 @@ class KeepAlives:
 
 
 def _ttl_ms(result: Result) -> int:
-    """Return what a `RenewalResult` would say about a keepalive with this result."""
+    """Convert a single keepalive's result into the TTL value used in a `RenewalResult`.
+
+    That is the lease's TTL, 0 if the lease does not exist, or `SKIPPED` for any other rejection.
+    """
     if isinstance(result, LeaseResult):
         return result.ttl_ms
     return 0 if isinstance(result, Refused) and result.reason is Reason.LEASE_NOT_FOUND else SKIPPED

@@ -1,7 +1,7 @@
-"""Applies entries with large commands in slices, and frees the records that they delete.
+"""Applies log entries that delete very many keys in time slices, and frees the deleted records.
 
-A large revision may be too large for the history, so the watches that it concerns read its events
-from the deleted records themselves. These stay in memory until the last watch has sent them.
+The events of such a revision may be too large for the history, so the affected watches read them
+directly from the deleted records. The records stay in memory until the last watch has sent them.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -24,14 +24,16 @@ FREED_KEYS: Final = 4_096
 """Number of deleted records that one step frees (about 1 ms)."""
 
 Finish = Callable[[list[Result], Sequence[Revision]], object]
-"""Ends an entry, given its results and the changes that the watches have not got yet."""
+"""Callback that completes a log entry, given its results and the changes that have not been passed
+to the watches yet.
+"""
 
 
 @dataclass(slots=True)
 class _Held:
     deleted: Deleted
     events: ref[CommandEvents]
-    """Alive while a watch's buffer or stream refers to the events."""
+    """A weak reference that stays alive while a watch's buffer or stream uses the events."""
     size_bytes: int
 
     @property
@@ -45,12 +47,12 @@ class LargeCommands:
         self._applying = Job(scheduler, Priority.HEAVY, lambda: consensus.continue_applying())  # noqa: PLW0108 - a consensus that never pauses lacks the method
         self._freeing = Job(scheduler, Priority.BULK, self._free)
         self.is_applying = False
-        """Whether an entry is incomplete, so that no snapshot may begin."""
+        """Whether a log entry is partly applied. No snapshot may begin in that state."""
         self._held: list[_Held] = []
         self._least_spare = inf
 
     def begin(self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish) -> Applying:
-        """Take over an entry that the state machine has paused."""
+        """Continue applying, in time slices, a log entry that the state machine has paused."""
         slices = self._slices(machine, steps, finish)
         self.is_applying = True
         next(slices)
@@ -60,7 +62,7 @@ class LargeCommands:
     def _slices(
         self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish
     ) -> Iterator[object | None]:
-        """Yield None after each slice, and at last the entry's result."""
+        """Apply the entry, yielding None after each time slice and finally the entry's result."""
         fed = 0
         try:
             while True:
@@ -90,7 +92,10 @@ class LargeCommands:
                 self._held.append(_Held(deleted, ref(events), size))
 
     def _free(self) -> bool:
-        """Free records that no watch needs, for one slice. Return whether more are left."""
+        """Free deleted records that no watch needs, for one time slice.
+
+        Returns whether more such records remain.
+        """
         for held in [each for each in self._held if not each.is_needed]:
             while held.deleted.free(FREED_KEYS):
                 if self._should_yield():
@@ -99,10 +104,11 @@ class LargeCommands:
         return False
 
     def check_memory(self, spare_bytes: Callable[[], float]) -> None:
-        """Free the records that watches have sent, or whose memory new keys now need.
+        """Free the deleted records that watches have sent, or whose memory is needed for new keys.
 
-        `spare_bytes` returns the memory that the store leaves unused. A node that is overfull from
-        the start still gives its watches the records, as long as the store does not grow.
+        `spare_bytes` returns the memory that the store leaves unused. If memory was already short
+        when the keys were deleted, the records are still kept for the watches, as long as the store
+        does not grow.
         """
         if not self._held:
             self._least_spare = inf

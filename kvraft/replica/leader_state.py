@@ -32,7 +32,8 @@ class LeaderState:
     ) -> None:
         """Propose pending commands, and an empty log entry if cluster time has to advance.
 
-        `expiry_ms` is the first expiry of a lease whose keepalive is on this node but not queued.
+        `expiry_ms` is the earliest expiry among the leases whose keepalives this node has received
+        but not yet put into the command queue.
         """
         if batcher.expiries_ms:
             expiry_ms = min(expiry_ms, *batcher.expiries_ms.values())

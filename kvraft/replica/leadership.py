@@ -32,7 +32,7 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done
 # it has received. It never makes up a pause, because cluster time would then run too fast.
 
 PAUSE_SHARE = 0.1
-"""The share of the leader's time for which it may pause cluster time in the long run."""
+"""The long-term maximum fraction of time for which a leader may pause cluster time."""
 
 
 class ClusterClock:
@@ -50,8 +50,9 @@ class ClusterClock:
     def advance(self, now: float, until_ms: float = inf) -> int:
         """Advance and return cluster time in ms. Must be called in every loop iteration.
 
-        The time stops at `until_ms` while the allowance for pauses lasts. It may have passed that
-        value before, but no log entry may have a later timestamp.
+        Cluster time pauses at `until_ms` until the pause budget is used up. An earlier call may
+        have returned a later time, but the caller must ensure that no log entry has a timestamp
+        after `until_ms`.
         """
         step = min(max(now - self._last, 0.0), self._step_max)
         self._seconds += step

@@ -24,13 +24,16 @@ ADVICE: Final = {
 
 
 def unreached(problem: Problem) -> str | None:
-    """Return the peer to which a warning says that this node cannot connect, or None."""
+    """Return the peer's name if the warning is about a failed connection to it, or else None."""
     is_dial = problem.code in (Code.PEER_UNREACHABLE, Code.HOST_UNRESOLVED)
     return problem.fields.get("peer" if is_dial else "refused_by")
 
 
 def not_about(learners: Iterable[str], problems: Iterable[Problem]) -> Iterator[Problem]:
-    """Omit failed connections to learners, which the leader reports once for the whole cluster."""
+    """Yield `problems` without the warnings about failed connections to learners.
+
+    The leader reports those failures once for the whole cluster.
+    """
     names = set(learners)
     return (problem for problem in problems if unreached(problem) not in names)
 

@@ -37,7 +37,7 @@ class Waiter:
     _on_news: Callable[[], None]
     permit: Permit = ANONYMOUS_PERMIT
     is_tracked: bool = False
-    """Whether the client's right is checked again when rights change."""
+    """Whether the client's permission to lock is rechecked when access rights change."""
     _news: AcquireResult | None = None
     standing: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
@@ -130,11 +130,14 @@ class Waiter:
 
 Submit = Callable[[Command, float, Done], object]
 PROBE = Attach(((1 << 63) - 1,))
-"""A keepalive for a lock request that does not exist, which all versions ignore."""
+"""A no-op command: a keepalive for a nonexistent lock request, which all versions ignore."""
 
 
 class _Probes:
-    """Sends commands without effect through the log, one at a time and with pauses in between."""
+    """Sends no-op commands (probes) through the log, to check that the cluster commits entries.
+
+    Probes are sent one at a time, with pauses in between.
+    """
 
     def __init__(
         self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
@@ -171,10 +174,12 @@ class _PendingRelease:
     command: Release
     index: int
     deadline: float
-    """The count of applied probes at which the node next tries to release the lock request."""
+    """The time of the next release attempt, measured in applied probes (no-op log entries)."""
     give_up_at: float
     unauthorized: Permit | None
-    """The client, if the store may not have accepted it as the owner of the lock request."""
+    """The client's credential, if the store never answered the lock request; otherwise None. The
+    release is then sent as that client, because the client may not own the request.
+    """
 
 
 class PendingReleases:
@@ -190,8 +195,10 @@ class PendingReleases:
         """The pending releases, oldest first."""
         self._probes = _Probes(limits, machine, submit)
         self._grace_probes = limits.lock_grace_ms // limits.lock_probe_ms + 2
-        """The first probe can arrive at once. The last one follows the grace period after a pause,
-        in which a retry that has waited for the same stall as the previous probe is applied.
+        """The grace period, as a number of applied probes (no-op log entries). It includes two
+        extra probes. The first probe can be applied at once, so it measures no time. The last probe
+        adds one more pause, so that a client's retry that was stalled together with the previous
+        probe is applied before the release.
         """
         self._deadlines: Deadlines[_PendingRelease] = Deadlines()
 
@@ -317,8 +324,9 @@ class LockHub:
     ) -> Waiter | RequestFailure:
         """Submit a lock request and track its state. `deadline` applies to the first response.
 
-        `submit` replaces the plain submission in the name of the permit's user. The stream ends if
-        that user loses the right to the locks while the request is waiting.
+        By default, the request is submitted as the user of `permit`. If `submit` is given, it is
+        called with the unwrapped command instead. The stream ends if the user loses the permission
+        for the locks while the request is waiting.
         """
         failure = self._rejection(command)
         if failure is not None:
@@ -335,8 +343,10 @@ class LockHub:
         return waiter
 
     def feed(self, commands: Sequence[Command]) -> None:
-        """Notify the streams whose lock requests changed. Call this after applying each entry,
-        with the entry's commands without their callers.
+        """Notify the streams whose lock requests changed.
+
+        Call this after applying each log entry, and pass the entry's commands without their `As`
+        wrappers.
         """
         if not self._waiters and not self._pending.by_key:
             return
@@ -485,7 +495,10 @@ class LockHub:
             self._to_wake.append(waiter)
 
     def _track(self, waiter: Waiter) -> None:
-        """Start to check a waiter's right. This node must have applied the waiter's request."""
+        """Start rechecking a waiting client's permission to lock whenever access rights change.
+
+        This node must already have applied the client's lock request.
+        """
         requirement = all_of(
             [Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names]
         )
@@ -493,7 +506,10 @@ class LockHub:
         self._permits.add(waiter, waiter.permit, requirement, self._machine())
 
     def _revoke(self, waiter: Waiter, refused: Refused) -> None:
-        """End a waiter's stream, unless it holds the lock. The store never grants its request."""
+        """End the stream of a client that is no longer authorized, unless it holds the lock.
+
+        The store never grants the waiting request of such a client.
+        """
         found = self._machine().acquisition(waiter.key)
         if found is None or found.standing is not LockRequestState.GRANTED:
             waiter.end(RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message))

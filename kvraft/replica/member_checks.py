@@ -32,9 +32,10 @@ def address_in_use(wanted: Configure, addresses: Mapping[str, str]) -> str | Non
 
 
 def down_beside(present: Configure, name: str, health: Health) -> str:
-    """Return the other unreachable voters if `name` is a live voter, and otherwise "".
+    """Return the names of the other unreachable voters if `name` is a live voter, or else "".
 
-    A member that is merely late counts on the safe side: as alive here, as down among the others.
+    Late heartbeat responses are judged conservatively: `name` counts as alive even if it is late,
+    but any other late voter counts as unreachable.
     """
     names = voters(present)
     down = names - health.reachable - {name}
@@ -42,7 +43,7 @@ def down_beside(present: Configure, name: str, health: Health) -> str:
 
 
 def paused(present: Configure, new: str, health: Health) -> Problem | None:
-    """Return why the replacement by `new` must not remove a healthy voter now, or None."""
+    """Return why the healthy voter that `new` replaces must not be removed yet, or None."""
     replacement = replacement_by(present, new)
     if replacement is None or replacement.is_forced or replacement.old not in leaving(present):
         return None
@@ -51,7 +52,10 @@ def paused(present: Configure, new: str, health: Health) -> Problem | None:
 
 
 def goes_first(present: Configure, new: str, health: Health) -> str | None:
-    """Return the unreachable or lagging voter to remove before `new` is promoted, or None."""
+    """Return the voter that `new` replaces, if it must be removed before `new` is promoted.
+
+    That applies to a voter that is unreachable or lagging. Otherwise the result is None.
+    """
     names = voters(present)
     old = next((each.old for each in leaving(present).values() if each.new == new), None)
     is_behind = old in names - health.current and len(names) > 2
@@ -76,7 +80,7 @@ def before_promotion(
 
 
 def before_retirement(present: Configure, old: str, health: Health) -> Problem | None:
-    """Return why a replaced member must stay although its new member is a voter, or None."""
+    """Return why a replaced member cannot be removed yet although its successor votes, or None."""
     rest = voters(present) - {old}
     why = lacking(rest, health) if len(rest) > 1 else "one voter alone would tolerate no failure"
     if why is not None:

@@ -1,8 +1,8 @@
 """Refuses changes of the access mode that would defeat access control.
 
-Switching on is refused while a peer port is open. Anybody who may connect to that port can pose as
-a node, and can therefore read and change everything. Switching off is refused while a member
-requires access control.
+Switching on is refused while a peer port is open, which means that it accepts other hosts without a
+node's certificate. Anybody who may connect to that port can pose as a node, and can therefore read
+and change everything. Switching off is refused while a member requires access control.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,14 +19,18 @@ PEER_TLS_ADVICE: Final = (
 
 
 def mode_set_by(command: Command) -> Mode | None:
-    """Return the mode to which a command switches, or None for any other command."""
+    """Return the access control mode that a command sets, or None if it sets none."""
     bare = command.command if command.__class__ is As else command
     mutation = bare.mutation if bare.__class__ is Request else bare
     return mutation.mode if mutation.__class__ is SetAccess else None
 
 
 def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[RequestFailure]:
-    """Return why access control must not be switched on. `is_open` has the members' reports."""
+    """Return the reasons why access control must not be switched on.
+
+    `is_open` maps each member that has reported to whether its peer port accepts other hosts
+    without a certificate.
+    """
     names, found = sorted(members), []
     if opened := [name for name in names if is_open.get(name)]:
         text = (
@@ -44,7 +48,7 @@ def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[Reque
 
 
 def closing_refusal(found: Sequence[RequestFailure]) -> RequestFailure | None:
-    """Return the refusal to switch access control on, given the obstacles."""
+    """Return the error for switching access control on, or None if `found` has no obstacles."""
     if not found:
         return None
     first = found[0]
@@ -53,7 +57,10 @@ def closing_refusal(found: Sequence[RequestFailure]) -> RequestFailure | None:
 
 
 def opening_refusal(requiring: Sequence[str]) -> RequestFailure | None:
-    """Return the refusal of a mode other than ON, given the members that require that mode."""
+    """Return the error for switching access control off or to dry-run mode, or None if allowed.
+
+    `requiring` lists the members that run with `--require-access-control`.
+    """
     if not requiring:
         return None
     text = (

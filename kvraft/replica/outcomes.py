@@ -24,7 +24,7 @@ class Answer:
     index: int
     """Log index of the command's entry."""
     denial: AccessDenial | None = None
-    """Why access control has refused the command, or would have refused it but for a dry run."""
+    """Why access control denied the command, or would have denied it outside dry-run mode."""
 
 
 @value

@@ -6,13 +6,14 @@ from typing import Final
 from kvraft.replica.limits import ReplicaLimits
 
 LEAST_WINDOW, WINDOW_GROWTH, WINDOW_KEPT = 64, 32, 0.75
-"""A node keeps at least this many writes in flight. The number grows by a constant for each window
-of completed writes, and a rejection leaves a fraction of it. As in TCP's congestion control, the
-windows of all nodes therefore approach the same size.
+"""Parameters of the window that limits a node's writes in flight: its minimum size, its growth per
+window of completed writes, and the fraction that remains after a rejection. As in TCP's congestion
+control, the windows of all nodes therefore approach the same size.
 """
 RECOVERY: Final = 2.0
-"""Time without waiting writes cancels this multiple of time with waiting writes. Brief rejections
-therefore never add up, and a queue that runs empty for a moment does not start a new burst.
+"""Each second without waiting writes subtracts this many seconds from the overload's duration.
+Brief rejections therefore never add up to a lasting overload, and a queue that is empty for a
+moment does not reset the duration.
 """
 RATE_S: Final = 2.0
 """Time over which a node averages the rate at which its writes complete."""
@@ -25,16 +26,18 @@ class Overload:
         self._most_waiting = limits.retry_overload_requests
         self._burst_s = limits.retry_burst_ms / 1000
         self.window = inf
-        """The most attempts in flight for which the leader has room."""
+        """The maximum number of write attempts that this node may have in flight."""
         self._updated_at, self._is_waiting = now, True
         self._waited_s = 0.0
-        """The time with waiting writes, minus `RECOVERY` times the time without any."""
+        """The overload's duration: time with waiting writes, minus `RECOVERY` times the rest."""
         self._completed = self._measured_s = 0.0
-        """The recent completions, and their time. Only a backlog shows the cluster's capacity."""
+        """The number of recently completed writes, and the time that they took. Both count only
+        while writes are waiting, because only then does the rate show the cluster's capacity.
+        """
 
     @property
     def has_lasted(self) -> bool:
-        """Whether the overload is more than a burst."""
+        """Whether the overload has lasted for `retry_burst_ms`, and so is not just a burst."""
         return self._waited_s >= self._burst_s
 
     @property

@@ -27,24 +27,24 @@ _Span = tuple[bytes, Any]
 
 
 class _Node:
-    """Entries in the order of their ranges. An entry is a child node, or in a leaf one range."""
+    """A B-tree node with entries sorted by range. Entries are child nodes, or ranges in a leaf."""
 
     __slots__ = ("ends", "entries", "is_leaf", "reach", "spans", "starts")
 
     def __init__(self, *, is_leaf: bool) -> None:
         self.is_leaf = is_leaf
         self.entries: list[Any] = []
-        """The child nodes, or for each range of a leaf the list of its items."""
+        """In an inner node, the child nodes. In a leaf, the list of items for each range."""
         self.spans: list[_Span] = []
         """The first range of each entry."""
         self.starts: list[bytes] = []
         self.ends: list[Any] = []
-        """The highest end within each entry."""
+        """For each entry, the highest end of any range in that entry."""
         self.reach: list[Any] = []
-        """The highest end within each entry and the entries before it."""
+        """For each entry, the highest end of any range in that entry or an earlier entry."""
 
     def splice(self, first: int, last: int, rows: list[tuple[Any, _Span, Any]]) -> None:
-        """Replace the entries from `first` to before `last` by rows of entry, span and end."""
+        """Replace `entries[first:last]` by `rows` of (entry, first range, highest end)."""
         self.entries[first:last] = [row[0] for row in rows]
         self.spans[first:last] = [row[1] for row in rows]
         self.starts[first:last] = [row[1][0] for row in rows]
@@ -62,7 +62,7 @@ class _Node:
         self.extend_reach(at, end)
 
     def extend_reach(self, at: int, end: Any) -> None:
-        """Note that the entry at a position has a range with this end."""
+        """Update `ends` and `reach` after a range that ends at `end` was added to entry `at`."""
         self.ends[at] = max(self.ends[at], end)
         reach = self.reach
         reach[at] = max(reach[at], end)
@@ -70,7 +70,10 @@ class _Node:
             reach[at] = end
 
     def rows(self) -> list[tuple[Any, _Span, Any]]:
-        """Return the rows for this node in its parent: none if it is empty, two if it splits."""
+        """Return the (node, first range, highest end) tuples that the parent stores for this node.
+
+        An empty node has no tuple. An overfull node is split, and has two.
+        """
         nodes = [self] if self.entries else []
         if len(self.entries) > NODE_ENTRIES:
             half, upper = len(self.entries) // 2, _Node(is_leaf=self.is_leaf)
@@ -81,7 +84,7 @@ class _Node:
 
 
 class RangeIndex(Generic[T]):
-    """An interval tree: a B-tree ordered by start, whose nodes know the highest end below them."""
+    """An interval tree: a B-tree sorted by range start that stores each subtree's highest end."""
 
     def __init__(self) -> None:
         self._root = _Node(is_leaf=True)
@@ -129,7 +132,7 @@ class RangeIndex(Generic[T]):
         return found
 
     def _descend(self, span: _Span) -> tuple[_Node, list[tuple[_Node, int]]]:
-        """Return a range's leaf, and each node above it with the number of the entry followed."""
+        """Return the leaf for a range, and the path to it as (node, child position) pairs."""
         node, path = self._root, []
         while not node.is_leaf:
             at = max(bisect_right(node.spans, span) - 1, 0)
@@ -138,7 +141,7 @@ class RangeIndex(Generic[T]):
         return node, path
 
     def _repair(self, path: list[tuple[_Node, int]]) -> None:
-        """Pass the change of a leaf up the tree, as far as it has an effect."""
+        """Update the ancestors of a changed leaf, stopping at the first that is unaffected."""
         for node, at in reversed(path):
             rows = node.entries[at].rows()
             if rows == [(node.entries[at], node.spans[at], node.ends[at])]:

@@ -51,7 +51,7 @@ class Reconfiguration:
         contact_max_ms: int,
         event: Callable[[str], None],
     ) -> None:
-        """`contact_max_ms` is the longest delay with which a member can sustain a quorum."""
+        """`contact_max_ms` is the longest heartbeat response delay that can sustain a quorum."""
         self._consensus = consensus
         self._membership = membership
         self._upgrades = upgrades

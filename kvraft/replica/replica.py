@@ -236,7 +236,7 @@ class Environment(Alarm, Protocol):
 OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | SetDefaults | Configure
 """Commands that the leader proposes without a client request."""
 HEARD_ALL_S = 3.0
-"""Time after its start by which a node has the periodic reports of all reachable members."""
+"""Time after startup within which a node receives a status report from every reachable member."""
 _MEMBER_RESULTS = (MemberResult, UpgradeResult, NameResult)
 
 
@@ -549,7 +549,7 @@ class Replica:
         return Code.PEER_PORT_OPEN.of(node=self.name) if is_bypassed else None
 
     def _unconfirmed_problem(self) -> Problem | None:
-        """Return the leader's warning about members that have not confirmed the mode ON."""
+        """Return the leader's warning about members that may not enforce access control yet."""
         has_heard = self._confirmations.saw_switch or self.now() - self._started_at >= HEARD_ALL_S
         members = self.unconfirmed_members() if self._leading and has_heard else ()
         return Code.ACCESS_UNCONFIRMED.of(members=", ".join(members)) if members else None
@@ -628,12 +628,12 @@ class Replica:
         self._throttle.adjust()
 
     def free_deleted(self, memory_limit: int) -> None:
-        """Free the records of large revisions that were sent, or whose memory is needed."""
+        """Free the records of large deletes once watches have sent them, or if memory is short."""
         needed = partial(self.admission.memory.needed_bytes, self.machine, memory_limit)
         self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
 
     def fit_watches(self, memory_limit: int) -> None:
-        """Keep new watches out of the memory that the store needs."""
+        """Limit new watches to the memory that the store does not need."""
         if memory_limit:
             needed = self.admission.memory.needed_bytes(self.machine, memory_limit)
             self.watches.fit_into(memory_limit - needed)
@@ -762,7 +762,10 @@ class Replica:
         results: list[Result],
         changes: Sequence[Revision],
     ) -> AppliedBatch:
-        """Publish an applied entry. `changes` are those that the watches have not got yet."""
+        """Pass an applied entry's effects to the watches, lock streams and other components.
+
+        `changes` holds the entry's changes that have not been passed to the watches yet.
+        """
         machine = self.machine
         index = machine.index
         self._snapshotter.on_applied(len(payload))

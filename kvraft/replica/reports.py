@@ -12,11 +12,13 @@ from kvraft.replica.forwarding import Report, encode
 SINCE_VERSION = 4
 """The first cluster version in which nodes exchange status reports."""
 DISK_SINCE_VERSION = 5
-"""The first version whose nodes report their free disk space, and why members wait."""
+"""The first version whose reports include free disk space, and why a member's promotion or
+replacement is waiting.
+"""
 ACTIVITY_SINCE_VERSION = 6
 """The first version whose nodes report their request rates and commit latency."""
 WAIT_CHARACTERS = 400
-"""Maximum length of the reason why one member waits."""
+"""Maximum length of the text that explains why a member's promotion or replacement is waiting."""
 TEXT_BYTES = 4_096
 """Maximum total size of the warnings in a report."""
 
@@ -38,7 +40,9 @@ class Reports:
         self._lost: set[str] = set()
         """Peers whose connection has closed since their latest report."""
         self.activity: ClusterActivity | None = None
-        """Set once this node serves clients. Its reports then include its activity."""
+        """The cluster's request statistics; None until this node serves clients. Once it is set,
+        this node's reports include its own statistics.
+        """
 
     def tell(self, report: Report, now: float) -> None:
         """Send this node's status report to every peer whose version supports status reports."""

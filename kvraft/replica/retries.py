@@ -42,7 +42,7 @@ TEMPORARY: Final = frozenset(
         Reason.UNKNOWN_RESULT,
     }
 )
-"""The errors that a later attempt may not get."""
+"""The error reasons that are temporary, so that a retry may succeed."""
 SESSION_POLL_S: Final = 1.0
 """Interval at which a node with open sessions looks for idle ones."""
 SESSION_CLOSE_S: Final = 0.5
@@ -64,7 +64,7 @@ class Attempts(Submitter, Protocol):
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
 
     def upgrades_soon(self) -> bool:
-        """Return whether nothing holds the cluster back from its next version."""
+        """Return whether nothing prevents the cluster from upgrading to its next version."""
 
 
 class Cancellable(Protocol):
@@ -94,7 +94,9 @@ class Retries:
         self.due_at = inf
         """The time from which `tick` must be called in each loop iteration."""
         self.revision = 0
-        """The highest revision in a result so far. A follower can get a result before the entry."""
+        """The highest revision in any result so far. A follower can receive a result from the
+        leader before it has applied that entry itself.
+        """
         self.in_flight = 0
         """The number of attempts of writes that have no outcome yet."""
         self._overload: Overload | None = None
@@ -132,7 +134,8 @@ class Retries:
     def is_overloaded(self, left_s: float, coming: int = 0) -> bool:
         """Return whether to reject a new write, because it would only wait and time out.
 
-        The write has `left_s` until its deadline, and `coming` others will be submitted before it.
+        `left_s` is the time until the write's deadline, and `coming` is the number of other writes
+        that will be submitted before it.
         """
         waiting, overload = len(self.writes.waiting), self._overload
         if overload is None or not waiting:
@@ -140,7 +143,10 @@ class Retries:
         return overload.rejects(waiting + coming, self.in_flight, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
-        """Adapt the window to an attempt's outcome, because rejected attempts cost time too."""
+        """Adjust the limit on writes in flight to the outcome of an attempt.
+
+        The limit shrinks under overload, because rejected attempts also cost processing time.
+        """
         self.in_flight -= 1
         if not isinstance(outcome, RequestFailure):
             if self._overload is not None:
@@ -187,7 +193,10 @@ class Retries:
             self.due_at = now + SESSION_POLL_S if self.sessions else inf
 
     def _update_overload(self, now: float) -> float:
-        """Reject the writes that an overload has made too late, and return the window."""
+        """Reject waiting writes that can no longer finish in time because of a lasting overload.
+
+        Returns the maximum number of writes that may be in flight.
+        """
         if (overload := self._overload) is None:
             return inf
         overload.update(now, is_waiting=bool(self.writes.waiting))
@@ -219,7 +228,7 @@ class Retries:
         return not (self.writes.waiting or self.others.waiting or self.sessions)
 
     def _close(self, session_id: int, deadline: float) -> None:
-        """Close a session, which frees the results that no later write has acknowledged."""
+        """Close a session, so that the cluster frees the write results still stored for it."""
         command = self.node.machine.access.as_node(SessionClose(session_id))
         closing = _Command(self, command, deadline, lambda _: None)
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
@@ -347,7 +356,9 @@ class _Command:
 
 
 class _Write(_Command):
-    """A mutation. It goes without a request ID only while the cluster has no room for one."""
+    """A retried write. It is sent without a request ID only while the cluster's table of sessions
+    or of stored results is full.
+    """
 
     __slots__ = ()
 

@@ -24,7 +24,7 @@ class Retried(Protocol):
     a request may wait in a full queue, and continues during a shutdown.
     """
     last_chance: float
-    """The time after which an overloaded cluster would answer an attempt too late."""
+    """The latest time at which an attempt could still meet its deadline during an overload."""
 
     def attempt(self) -> None: ...
 

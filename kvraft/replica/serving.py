@@ -32,7 +32,7 @@ _ON: Final = Mode.ON
 
 
 class FloorStore(Protocol):
-    """The part of `Consensus` that keeps the serving floor."""
+    """The part of `Consensus` that stores the log position to replay before serving data."""
 
     @property
     def serving_floor(self) -> ServingFloor: ...
@@ -48,7 +48,9 @@ class Serving:
     ) -> None:
         self._store, self._machine = store, machine
         self.requires_access = requires_access
-        """Whether the node refuses strangers in every access mode (`--require-access-control`)."""
+        """Whether the node refuses unauthenticated clients in every access mode
+        (`--require-access-control`).
+        """
         self.is_current = False
         """Whether a read barrier has passed since this process started."""
 
@@ -59,7 +61,7 @@ class Serving:
 
     @property
     def mode(self) -> Mode:
-        """The access mode that this node enforces, which can be stricter than its state's mode."""
+        """The access mode that this node enforces; it can be stricter than the replicated mode."""
         if self.requires_access:
             return _ON
         if not self.is_current and self._store.serving_floor.is_closed and self._is_behind():
@@ -68,9 +70,10 @@ class Serving:
 
     @property
     def is_locked(self) -> bool:
-        """Whether this node requires access control, which is not on in its state.
+        """Whether the node has `--require-access-control`, but the replicated mode is not ON.
 
-        `apply` would then let any user do anything, so only the recovery token is accepted.
+        The state machine would then let any user do anything, so only the recovery token is
+        accepted.
         """
         return self.requires_access and self._machine().access.mode is not _ON
 
@@ -81,7 +84,10 @@ class Serving:
         self.is_current = True
 
     def on_closed(self) -> None:
-        """Record that the state's mode has become ON. Call this before any request meets it."""
+        """Record on disk that access control has been switched on.
+
+        Call this before any request sees the new mode.
+        """
         floor = self._store.serving_floor
         if self._machine().index > floor.log_index:  # otherwise the node is replaying its log
             self._raise_floor(is_caught_up=floor.is_caught_up)

@@ -39,7 +39,7 @@ class _Session:
         self.pending: dict[int, None] = {}
         """The sequence numbers that have been issued and not released."""
         self.polled = (FIRST_SEQUENCE, now)
-        """The next sequence number and the time at which a poll last found the session in use."""
+        """The session's next sequence number, and the time, when a poll last found it in use."""
 
 
 _NO_SESSION = _Session(0, 0, -inf)
@@ -81,7 +81,7 @@ class SessionPool:
         return SessionRequestId(session.number, sequence, session.first_unacked)
 
     def release(self, identity: SessionRequestId) -> None:
-        """Let the session's next write acknowledge a request ID.
+        """Mark a request ID as finished, so that the session's next write acknowledges it.
 
         The cluster then drops the ID's stored result, and rejects a late write with that ID.
         """
@@ -107,7 +107,7 @@ class SessionPool:
         self._current = _NO_SESSION
 
     def suspend(self) -> None:
-        """Issue no request IDs for a while, because a table of the cluster is full."""
+        """Issue no request IDs for a while, because the table of sessions or results is full."""
         self._suspended_until, self._current = self._node.now() + SUSPENSION_S, _NO_SESSION
 
     @property

@@ -89,9 +89,10 @@ class Snapshotter:
         self._log_bytes = 0
 
     def postpone(self) -> None:
-        """Abort the snapshot in progress, which the next `step` then begins again.
+        """Abort the snapshot in progress, so that the next `step` starts it again.
 
-        The second attempt is left alone, or frequent calls would keep the log from being trimmed.
+        A snapshot is postponed at most once, or frequent calls would keep the log from being
+        trimmed.
         """
         if self._frozen is not None and not self._was_postponed:
             self._was_postponed = True
@@ -236,7 +237,9 @@ class _Request(Caller[list[StateHash] | RequestFailure]):
         super().__init__(deadline, done)
         self.nonce = nonce
         self.caller_deadline = deadline
-        """The caller's own limit. `deadline` is earlier while the request waits for progress."""
+        """The client's deadline. `deadline` can be earlier, because it is the time by which a node
+        must report its hash or its progress.
+        """
         self.marked = False
         """Whether the log entry that triggers the hashing has been applied."""
         self.heard: dict[str, StateHash | None] = {}

@@ -26,7 +26,10 @@ from kvraft.replica.traits import takes_space
 RESERVED_LOCKS = 20_000
 """Number of lock requests that a full store accepts, so that clients can lock and then delete."""
 OVERSHOOTING = ("state_bytes", "history_bytes")
-"""Limits that normal operation exceeds. The first has its own warning, and the history shrinks."""
+"""The limits that usage can exceed in normal operation, and that are therefore left out of the
+warning about limits below usage. `state_bytes` has its own warning, and the history shrinks by
+itself.
+"""
 
 
 class Admission:
@@ -40,7 +43,9 @@ class Admission:
         """Free space on this node's disk, or None if unknown. If unknown, writes are allowed."""
         self.memory = MemoryMonitor(limits)
         self._limits_met: ApplyLimits | None = None
-        """The latest limits that the store was found to meet. Its use cannot grow beyond them."""
+        """The last limits that the store's usage was found to be within. Usage cannot grow beyond
+        them, so the check is skipped until the limits change.
+        """
 
     def set_limits(self, state_bytes: int, memory: Mapping[str, int]) -> None:
         self.state_limit = state_bytes
@@ -121,7 +126,10 @@ class Admission:
 
 
 def _is_surplus_lock(command: Command, machine: StateMachine) -> bool:
-    """Return whether a command is a new lock request with its own lease, beyond the reserve."""
+    """Return whether a command is a new lock request that a full store must reject.
+
+    That applies if the request creates its own lease, and `RESERVED_LOCKS` requests already exist.
+    """
     if not isinstance(command, Acquire) or command.ttl_ms is None:
         return False
     return machine.place_count >= RESERVED_LOCKS and machine.acquisition(command.key) is None
@@ -188,7 +196,9 @@ class MemoryMonitor:
         return None if self.smallest is None else self._shortage
 
     def fullness(self, machine: StateMachine) -> float:
-        """Return the used share of the memory that the smallest member has for the contents."""
+        """Return the used fraction of the memory available for data on the member with least
+        memory.
+        """
         if self.smallest is None:
             return 0.0
         allowed, _ = self.smallest

@@ -72,7 +72,7 @@ NAMES_A_COST = 16
 PLACES_A_COST = 40
 """Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
 RENEWALS_A_COST = 8
-"""Number of leases that take as long to renew and to answer for as one put (0.2 ms)."""
+"""Number of lease renewals, including their responses, that take as long as one put (0.2 ms)."""
 STEPS_A_COST = 200
 """Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
 CHECKED_KEYS_A_COST = 500
@@ -127,7 +127,7 @@ class EntryCosts:
         return self._condition(command.condition) + sum(map(self.of, operations))
 
     def etcd_txn(self, command: EtcdTxn) -> int:
-        """Return the cost of a transaction of etcd's API: its comparisons and its dearer branch."""
+        """Return the cost of an etcd transaction: its comparisons plus its costlier branch."""
         cost = len(command.compares) // CLAUSES_A_COST
         for compare in command.compares:
             if compare.range_end:

@@ -87,9 +87,10 @@ class Upgrades:
     def prepare(
         self, machine: StateMachine, wanted: Configure, proceed: Callable[[], None], done: Done
     ) -> None:
-        """Upgrade the cluster for a membership change that has passed all other checks.
+        """Upgrade the cluster version, because the membership change `wanted` needs a newer one.
 
-        Calls `proceed` once the new version is in use, or else `done` with the reason.
+        The change must have passed all other checks. Calls `proceed` once the new version is in
+        use. If the upgrade fails, calls `done` with the error instead.
         """
 
         def answered(outcome: Answer | RequestFailure) -> None:
@@ -198,7 +199,7 @@ class Upgrades:
 def too_early(
     consensus: Consensus, machine: StateMachine, command: Command
 ) -> RequestFailure | None:
-    """Refuse a command that needs a newer version, unless the leader can upgrade for it."""
+    """Refuse a command that needs a newer cluster version, unless the leader can upgrade first."""
     waits, hellos = waits_for(consensus, machine, version_of(command), command), present(consensus)
     if not waits and _drops_absent_voter(machine, hellos, command):
         return None
@@ -239,10 +240,11 @@ def waits_for(
 def skipped(
     machine: StateMachine, connected: Collection[str], command: Command | None
 ) -> tuple[str, ...]:
-    """Return the absent members that an upgrade for this command does not wait for.
+    """Return the absent members that a version upgrade for this command does not wait for.
 
-    If the command drops one absent voter, all of them are skipped. Otherwise a cluster that has
-    lost two machines could replace neither.
+    Absent learners are always skipped. If the command removes or replaces an absent voter, all
+    absent voters are skipped too. Otherwise a cluster that has lost two machines could replace
+    neither.
     """
     absent = machine.members.keys() - connected
     if not _drops_absent_voter(machine, connected, command):

@@ -36,7 +36,7 @@ class Pages(Generic[K, T]):
         self._by_use: OrderedDict[Page[T], K] = OrderedDict()
 
     def find(self, group: K, revision: int) -> Page[T] | None:
-        """Return a page that continues after `revision`, if one is cached."""
+        """Return the cached page with the events that directly follow `revision`, or None."""
         pages = self._by_group.get(group, ())
         at = bisect_right(pages, revision, key=_AFTER) - 1
         if at < 0 or pages[at].through <= revision:
@@ -45,7 +45,11 @@ class Pages(Generic[K, T]):
         return pages[at]
 
     def add(self, group: K, page: Page[T]) -> None:
-        """Cache a page. A page above the limit stays until the next, to be sent in parts."""
+        """Cache a page, and evict the least recently used pages to make room.
+
+        A page that exceeds the cache's size limit is kept until the next page is added, so that it
+        can be sent in parts.
+        """
         while self._by_use and self.size_bytes + page.size_bytes > self._limit_bytes:
             unused, owner = self._by_use.popitem(last=False)
             self.size_bytes -= unused.size_bytes

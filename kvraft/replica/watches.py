@@ -64,7 +64,7 @@ class WatchSpec:
                 return self.start <= key and (self.end is None or key < self.end)
 
     def requirement(self) -> Grant:
-        """Return the grant that the watch's client must have for as long as the watch is open."""
+        """Return the permission that the watch's client must have while the watch is open."""
         match self.kind:
             case Kind.KEY:
                 return Grant.of_key(Verb.READ, self.start)
@@ -83,7 +83,7 @@ class WatchSpec:
         return events.only(puts=False) if self.no_puts else events
 
     def weight(self) -> int:
-        """Return the number of watches as which this one counts, because long keys take memory."""
+        """Return how much this watch counts toward the watch limit: 1, or more for long keys."""
         return 1 + 2 * (len(self.start) + len(self.end or self.start)) // WATCH_BYTES
 
 
@@ -134,7 +134,7 @@ class EventsDroppedError(Exception):
 
 
 class LargeChunk(Chunk):
-    """A chunk whose events are created on demand. It has no `changes`, and a small `size`."""
+    """The events of a very large revision, created on demand. `changes` is empty, `size` small."""
 
     __slots__ = ("_events", "_origin", "_source")
 
@@ -194,7 +194,7 @@ class Topic:
 
     @property
     def has_large(self) -> bool:
-        """Whether the buffer holds a large revision, which the history may lack."""
+        """Whether the buffer holds a very large revision, which may not fit into the history."""
         return self._large_end > self._first
 
     def add(self, chunk: Chunk) -> None:
@@ -237,7 +237,9 @@ class Topics:
         self._keys: dict[bytes, list[Topic]] = {}
         self._ranges: RangeIndex[Topic] = RangeIndex()
         self.buffering: OrderedDict[Topic, None] = OrderedDict()
-        """The groups that have events in their buffer, in the order in which they got the first."""
+        """The groups that have buffered events, in the order in which their buffers became
+        non-empty.
+        """
         self.size_bytes = 0
 
     def __len__(self) -> int:
@@ -466,7 +468,7 @@ class Watcher:
         self.end(Reason.SHUTTING_DOWN, "the watch was closed", counted_as=CLOSED)
 
     def close_soon(self) -> None:
-        """Close the watch when the node has time, for a caller that has any number to close."""
+        """Close the watch later, so that closing many watches does not block the event loop."""
         self._hub.on_abandoned(self)
 
     def _message(self, changes: list[Change]) -> Message:
@@ -618,8 +620,9 @@ WATCH_ENDS = (
 WAKE_S = 1e-4
 """Estimate of the time that a woken watch needs to send a message."""
 AT_ONCE = 256
-"""Number of watches that a change of rights, a snapshot or a shutdown reaches at once. The others
-follow in steps, but a watch's rights are checked before it sends another message.
+"""Number of watches that are handled immediately after a change of access rights, a snapshot
+install or a shutdown. The rest are handled in later steps, but a watch's rights are checked before
+it sends another message.
 """
 PROGRESS_STEPS = 64
 """Progress notifications are up to 1/64 of their interval late, so that watches share deadlines."""
@@ -687,9 +690,13 @@ class WatchHub:
         self._marks: Deadlines[Watcher] = Deadlines()
         self._news: dict[Topic, None] = {}
         self._unmatched: list[tuple[Revision, CommandEvents, OrderedDict[Topic, bool]]] = []
-        """Large revisions, oldest first, with the groups that they are not yet matched to."""
+        """Very large revisions, oldest first, each with the watch groups not yet checked against
+        it.
+        """
         self._outdated: OrderedDict[Topic, int] = OrderedDict()
-        """The groups that have yet to learn of an installed snapshot, with their last revision."""
+        """The watch groups that are not yet updated after a snapshot install, each with the last
+        revision that it received.
+        """
         self._revoked: dict[Watcher, Refused] = {}
         """The watches that `revoke_all` has yet to close."""
         self._matching = Job(scheduler, Priority.HEAVY, self.match_some)
@@ -798,7 +805,7 @@ class WatchHub:
         self._review_rights(self.past())
 
     def match_some(self) -> bool:
-        """Call `match` for one slice, and return whether more groups of watches need it."""
+        """Call `match` on pending watch groups for one time slice; return whether any remain."""
         while self._outdated:
             self.match(next(iter(self._outdated)))
             if self._scheduler.should_yield():
@@ -863,14 +870,14 @@ class WatchHub:
     # -- called by the watches
 
     def check_rights(self, watcher: Watcher) -> None:
-        """End a watch if it has lost its right in a change that it has not been checked for."""
+        """Run a watch's deferred access check, if any, and end the watch if it is denied."""
         if watcher in self._revoked:
             self._revoke(watcher, self._revoked[watcher])
         elif watcher in self._permits.unchecked:
             self._permits.check_now(watcher, self.past())
 
     def match(self, topic: Topic) -> None:
-        """Tell a group of the snapshot and the large revisions that it has not been matched to.
+        """Update a watch group for any snapshot install or large revision that it has not seen.
 
         Call this before using the group's buffer.
         """

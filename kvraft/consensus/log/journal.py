@@ -489,7 +489,10 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Record that this rejoined node must not vote this term; return the record's number."""
+        """Record that this rejoined node must not vote in the current term.
+
+        Returns the sequence number of the write-ahead log record.
+        """
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:

@@ -162,9 +162,13 @@ class SyncObjNode:
         self.is_paused = False
         """Whether an entry is only partly applied."""
         self._held_at: int | None = None
-        """The applied index, while PySyncObj is ahead of it. The library cannot stop applying."""
+        """The real applied index while entries are held back; otherwise None. PySyncObj cannot
+        pause its apply loop, so its own applied index runs ahead.
+        """
         self._held: deque[tuple[int, bytes] | None] = deque()
-        """The entries that PySyncObj has passed on since a pause. None ends each tick's batch."""
+        """The committed entries that PySyncObj has delivered since a pause, and that are not
+        applied yet. None marks the end of each tick's batch.
+        """
         self._machine = self._build(name, self._deliver)
 
     def add(self, peer: str) -> None:
@@ -242,7 +246,7 @@ class SyncObjNode:
         self._held_at, self.is_paused = self.applied, True
 
     def resume(self) -> None:
-        """Count the paused entry as applied. The next ticks apply the entries behind it."""
+        """Count the paused entry as applied. The next ticks apply the entries that follow it."""
         self.is_paused = False
         self._held_at = self.applied + 1 if self._held else None
 

@@ -81,7 +81,7 @@ class BootstrapCheck:
         return found
 
     def unlisted(self, mine: Hello) -> list[Problem]:
-        """Return a problem if this node is empty, and a peer refuses it as a non-member."""
+        """Return a problem if this node has no data, and a peer refuses it as a non-member."""
         return [
             Code.NOT_LISTED.of(node=mine.name, peer=peer, address=mine.address or "HOST:PORT")
             for peer, refusal in self._links.refusals().items()
@@ -91,7 +91,8 @@ class BootstrapCheck:
     def _claimed(self, mine: Hello) -> list[Problem]:
         """Return a problem if an existing cluster lists this node as a member.
 
-        A restore continues once that cluster has stopped. An empty node keeps waiting.
+        A node that was restored from a backup may bootstrap once that cluster has stopped. A node
+        with no data keeps waiting even then.
         """
         other = self.claims.current if mine.origin else self.claims.newest
         if other is None:

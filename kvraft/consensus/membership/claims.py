@@ -26,7 +26,7 @@ class Claims:
         self._listened_s = 0.0
         self._polled_at: float | None = None
         self.newest: Hello | None = None
-        """The last such handshake, however old it is."""
+        """The latest handshake from a cluster that lists this node as a member, however old."""
 
     def add(self, hello: Hello) -> None:
         self.newest = hello
@@ -44,20 +44,20 @@ class Claims:
 
     @property
     def current(self) -> Hello | None:
-        """The last such handshake, unless its sender has stopped dialling."""
+        """The handshake in `newest`, or None if no node of another cluster is still dialling."""
         return self.newest if self._recent() else None
 
     def listen(self, now: float) -> None:
-        """Count the time for which the node has accepted connections, without event loop stalls."""
+        """Update the time for which this node has been listening, excluding event loop stalls."""
         if self._polled_at is not None:
             self._listened_s += min(now - self._polled_at, self._shared.timing.heartbeat_ms / 1000)
         self._polled_at = now
 
     def must_listen(self, mine: Hello) -> bool:
-        """Return whether members of an existing cluster may still be about to dial this node.
+        """Return whether to delay the bootstrap, so that an existing cluster can dial this node.
 
-        Several empty nodes wait only briefly, because they bootstrap only if all have lost their
-        data, and because every new cluster would pay for a longer wait.
+        An empty node with peers waits only briefly. Such nodes bootstrap only if all of them have
+        lost their data, and a longer wait would delay the start of every new cluster.
         """
         shared = self._shared
         if not (mine.address and shared.switches.listen_first):
@@ -67,11 +67,13 @@ class Claims:
         return self._is_unattended and self._listened_s < shared.timing.brief_listen_ms / 1000
 
     def second_store(self, mine: Hello) -> str | None:
-        """Return why this node must stop serving, if its store has displaced an existing cluster.
+        """Return why this node must stop serving, if it has displaced an existing cluster.
 
-        A single node that bootstrapped an empty store without an operator yields to any former
-        member. Other stores yield only to a quorum of a cluster that lists all of their members, so
-        that a forgotten machine cannot stop them.
+        That happens if this node was bootstrapped or restored separately, while the existing
+        cluster still lists it. A single node that bootstrapped an empty store without an operator
+        stops when any member of that cluster dials it. Any other node stops only if a quorum of
+        that cluster dials it, and that cluster lists all members of this node's cluster. A
+        forgotten machine therefore cannot stop it.
         """
         other = self.newest
         if other is None or not other.members.get(mine.name):

@@ -44,7 +44,9 @@ class NodeIdentity:
     """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
     frontends: Frontends | None = None
     floor: ServingFloor | None = None
-    """The stored serving floor; None for a new directory, and for that of an older release."""
+    """The log position that a restarted node must apply again before it serves data. None if the
+    data directory is new, or was written by an older release.
+    """
 
 
 class Directory(Protocol):

@@ -36,7 +36,7 @@ class JoinSearch:
 
     @property
     def refusal(self) -> Problem | None:
-        """The refusal of a member, which stays relevant while other addresses are dialled."""
+        """Why a member refused this node; kept while other addresses are dialled."""
         return next(iter(self._refusing.values()), None)
 
     def dial_next(self) -> None:

@@ -301,7 +301,10 @@ class Membership:
 
     # -- moves
     def detect_move(self) -> None:
-        """Start a move if the node's directory or address is new. Call this after log replay."""
+        """Start to register a new disk ID if the data directory is a copy or the address is new.
+
+        Call this after log replay.
+        """
         start_move(self._shared, self.local, self.cluster_version)
         self.is_moving = bool(self.local.identity.metadata.move)
         self._transition(Event.CONFIRMED)

@@ -35,7 +35,11 @@ def start_move(shared: Shared, local: LocalNode, cluster_version: int) -> None:
 
 
 def continue_move(shared: Shared, local: LocalNode) -> None:
-    """Generate the node's own disk ID, once the ID that it shares with its source is registered."""
+    """Generate a disk ID for a copied directory that inherited its source's pending new ID.
+
+    This happens only after the cluster has registered the inherited ID, which both directories
+    share.
+    """
     metadata = local.identity.metadata
     if metadata.shares_next_disk_id and not metadata.next_disk_id:
         _draw(shared, local, metadata)

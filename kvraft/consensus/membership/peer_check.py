@@ -213,10 +213,11 @@ def _history_fault(view: View, hello: Hello) -> str:
 
 
 def _check_address(view: View, hello: Hello) -> Problem | None:
-    """Refuse an empty node on a member's former machine, which `--peers` may still list.
+    """Refuse a peer with no data that runs on a machine from which the member has moved away.
 
-    The leader would otherwise register the empty disk whenever the member itself is down. A node
-    that has received a part of the log, but has not finished rejoining, counts as empty.
+    `--peers` may still list that machine, and the leader would otherwise register its empty disk
+    whenever the real member is down. A node that has received a part of the log, but has not
+    finished rejoining, counts as having no data.
     """
     has_data = hello.cluster_id and not hello.rejoining
     if not view.moved_to or has_data or view.has_expected_disk:

@@ -105,7 +105,7 @@ class PeerSet:
         self._dial(hello.name)
 
     def on_introduced(self, hello: Hello) -> None:
-        """Reconnect to the node that the search has found, now that its node name is known."""
+        """Reconnect to the member that a joining node has found, now that its name is known."""
         address = self._search.address
         self._stop_joining()
         self._handshake.reached(hello)

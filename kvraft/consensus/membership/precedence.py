@@ -25,10 +25,13 @@ class Precedence:
         """Time at which this node last had a leader, or else the time of its start."""
         self.has_leader = False
         self.copy_met_at = float("-inf")
-        """Time at which a detected copy last competed with another process for a name."""
+        """Time at which a process on a copied data directory last competed for a node name."""
 
     def prevails(self, one: Hello, other: Hello) -> bool:
-        """Return whether the newest member table that this node knows of favours `one`."""
+        """Return whether the process `one`, and not `other`, is the member with their node name.
+
+        The newest member table (node names and disk IDs) that this node knows of decides.
+        """
         if self._supersedes(other, one):
             return False
         if self._is_recorded(other):
@@ -37,30 +40,34 @@ class Precedence:
         return self._is_recorded(one) or self._supersedes(one, other)
 
     def displaces(self, one: Hello, other: Hello) -> bool:
-        """Return whether `one` takes the name from `other` now.
+        """Return whether the process `one` should now replace `other`, which has the same name.
 
-        A cloned cluster can also show a newer member table. A node therefore keeps the disk in its
-        own table while it has a leader, which would send it any real change of that table.
+        A cloned cluster can also present a newer member table. While this node has a leader, it
+        therefore keeps the process whose disk ID is in its own table, because the leader would
+        replicate any real change of that table.
         """
         limit_s = _LEADERLESS_TIMEOUTS * self._shared.timing.election_max_ms / 1000
         is_leaderless = self._shared.runtime.now() - self.led_at > limit_s
         return self.prevails(one, other) and (is_leaderless or not self._is_recorded(other))
 
     def needs_rotation(self, holder: Hello, rival: Hello) -> bool:
-        """Return whether only new disk IDs can lock out a rival that has the member's disk ID.
+        """Return whether a disk ID rotation is needed to lock out `rival`.
 
-        A copy that runs beside its source would take the member's place at the source's next
-        restart. The source of a connected copy is not locked out, because a quorum may need it. A
-        copy cannot vote, so its rotation waits until there is a leader to finish it.
+        `rival` has the same node name and disk ID as the connected process, `holder`. If `rival`
+        runs on a copy of the holder's data directory, it would take the member's place at the
+        holder's next restart. A copy cannot vote, so that rotation waits until there is a leader to
+        finish it. If `holder` runs on the copy, `rival` is not locked out, because a quorum may
+        need it.
         """
         is_needed = self.has_leader if rival.is_copy else not self.prevails(holder, rival)
         return is_needed and not holder.is_copy
 
     def may_be_clone(self, hello: Hello, now: float) -> bool:
-        """Return whether a running rotation must distrust a newly started peer.
+        """Return whether a peer that started during a disk ID rotation may be an undetected clone.
 
-        If a detected copy explains the rotation, copies of other members would be detected as well.
-        Refusing every restarted member would then only keep a quorum from forming.
+        If a detected copy of a data directory caused the rotation, copies of other members would be
+        detected as well. Only detected copies are then distrusted, because refusing every restarted
+        member would just keep a quorum from forming.
         """
         return hello.is_copy or now - self.copy_met_at > self._shared.timing.rotation_ms / 1000
 
@@ -69,11 +76,11 @@ class Precedence:
         return hello.is_disk(disks.newest_id(disks.current.get(hello.name, 0)))
 
     def _is_source(self, one: Hello, other: Hello) -> bool:
-        """Return whether `other` is a copy of the recorded disk `one`, and so cannot vote yet."""
+        """Return whether `one` runs on the registered disk, and `other` on a non-voting copy."""
         return other.is_copy and not one.is_copy and self._is_recorded(one)
 
     def _supersedes(self, one: Hello, other: Hello) -> bool:
-        """Return whether `one` has the newest table, which lists its disk and not the other."""
+        """Return whether `one` has the newest member table, with its disk ID and not `other`'s."""
         membership, disk_id = self._membership, one.members.get(one.name)
         return (
             one.cluster_id == membership.local.identity.cluster_id != 0
@@ -83,7 +90,7 @@ class Precedence:
         )
 
     def _continues_history(self, hello: Hello) -> bool:
-        """Return whether a peer's table lists this node's disk, and its log agrees with ours."""
+        """Return whether a peer's member table lists this node's disk, and the two logs agree."""
         own_disk = hello.members.get(self._shared.name)
         is_listed = self._membership.hello().is_disk(own_disk)
         return is_listed and not self._membership.committed_history.differs(hello)

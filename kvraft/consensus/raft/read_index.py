@@ -67,10 +67,11 @@ class Reads:
         self._queue(_Waiting(self._shared.runtime.now(), done))
 
     def on_ask(self, peer: str, message: ReadAsk, *, counts: bool) -> None:
-        """Handle a follower's read index request. `counts` says whether its acks would count.
+        """Handle a follower's read index request.
 
-        The follower sent the request in this term, after its reads arrived. If the follower and the
-        leader are a majority, that proves as much as a new round of heartbeats.
+        `counts` says whether the follower counts toward a quorum. The follower sent the request in
+        this term, after its reads arrived. If the follower and the leader are a majority, the
+        request therefore confirms the leadership just as a new round of heartbeats would.
         """
         shared, leader = self._shared, self._leadership.current
         assert leader is not None, "only the leader handles read index requests"
@@ -111,7 +112,8 @@ class Reads:
     def poll(self, now: float, leader: str | None) -> None:
         """Start confirming the queued read barriers, and fail the barriers that have timed out.
 
-        A request counts as an ack, so `leader` must be None while this node may not vote.
+        The leader counts a follower's read index request as a heartbeat ack, so the caller must
+        pass None as `leader` while this node may not vote.
         """
         self.waiting = bool(self._queued or self._attempts or self._applying)
         self._expire(now)

@@ -585,7 +585,7 @@ class Replication:
         return commits
 
     def send_commit(self, least: int) -> None:
-        """Send the commit index to all followers, except those already sent `least` or more."""
+        """Send the commit index to each follower whose last sent commit index is below `least`."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
             if follower.commit_sent < least and not self._shared.disk_stalled:

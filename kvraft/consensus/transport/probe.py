@@ -17,13 +17,16 @@ from kvraft.problems import Code, Problem
 
 TIMEOUT_S: Final = 2.0
 PROBE_NAME: Final = "a probe, for MemberAdd"
-"""No member's name contains a comma, so every node refuses the probe, and keeps its connections."""
+"""The node name in a probe's handshake. No member's name contains a comma, so every node refuses
+the probe instead of replacing a member's connection with it.
+"""
 
 
 async def waiting_at(address: Address, own: Hello, tls: TlsContexts | None) -> str | None:
     """Return the name of the node at `address` if it knows no members yet, and otherwise None.
 
-    `own` is this node's handshake. A node that is meant for another cluster name gives no name.
+    `own` is this node's handshake. The result is also None if the other node is configured with a
+    different cluster name.
     """
     hello = replace(own, name=PROBE_NAME, cluster_id=0, members={}, is_configured=False)
     with suppress(OSError, ProtocolError, UnicodeError):

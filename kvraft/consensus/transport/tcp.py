@@ -515,7 +515,9 @@ class Dialer:
         self._without_tls: set[Address] = set()
         """The addresses at which to dial this peer without TLS, while TLS is optional."""
         self._sources: dict[Address, list[str]] = {}
-        """For a host name, the IP address to use in each of the next dials; empty to use DNS."""
+        """Maps a host name to the IP addresses for the next dials, one per dial. An empty string
+        means that the dial uses DNS.
+        """
         self.connection: OutboundConnection | None = None
         self.failure: Problem | None = None
         """Why the last connection attempt failed; None if it succeeded or the peer refused it."""
@@ -794,9 +796,10 @@ class PeerTransport:
             inbound.abort()
 
     def _dialled_from(self, hello: Hello, source: str) -> None:
-        """Offer a member's source address to its dialer, if the member has its recorded disk.
+        """Let a member's dialer try the IP address from which that member has connected.
 
-        Any other process must be found through DNS, or it could take a stopped member's place.
+        This applies only if the handshake has the member's registered disk ID. Any other process
+        must be found through DNS, or it could take a stopped member's place.
         """
         assert self._plane is not None
         own = self._plane.consensus.hello()
