@@ -20,7 +20,9 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.policy.retry import Failure
 
 API = "opentelemetry.trace"
-"""Frequent calls skip this module entirely unless `API in sys.modules`."""
+"""The module name of OpenTelemetry's tracing API. Frequently called code skips telemetry entirely
+unless the application has imported that module.
+"""
 DISABLED = "OTEL_PYTHON_DISABLED_INSTRUMENTATIONS"
 """OpenTelemetry's variable that lists the instrumentations to turn off."""
 _CALL_BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
@@ -42,7 +44,9 @@ class Observation:
         """
 
     def failed(self, error: BaseException | None) -> None:
-        """Record the operation's exception, if any, when it does not leave the `with` block."""
+        """Record `error`, if it is not None, as the operation's exception. Use this for an
+        exception that is not raised out of the `with` block.
+        """
 
     def answered(self, response: Any) -> None:
         """Take the operation's outcome from the store's response."""
@@ -68,21 +72,26 @@ class Observation:
 UNOBSERVED = Observation()
 
 current: ContextVar[Observation | None] = ContextVar("kvraft_observation", default=None)
-"""The call that this thread or task is making. Requests inside a call get no spans of their own.
-This also keeps a signal handler that calls the client from deadlocking on a lock of the SDK.
+"""The observation of the client call that this thread or task is making. Requests that are nested
+in that call get no spans of their own.
+
+If a signal handler uses the client during a call, this also keeps the handler from deadlocking on a
+lock of the OpenTelemetry SDK.
 """
 
 
 def mark_as_background() -> None:
-    """Record no calls of this thread or task, because they belong to none of the application's
-    requests. Lease renewals are an example.
+    """Turn off telemetry for the client calls of this thread or task. Background calls, such as
+    lease renewals, belong to none of the application's requests.
     """
     current.set(UNOBSERVED)
 
 
 @contextmanager
 def recording(*, calls: bool) -> Iterator[None]:
-    """Record or omit the calls inside the `with` block, whatever applies outside it."""
+    """Turn telemetry for client calls on or off inside the `with` block, according to `calls`,
+    regardless of the setting outside the block.
+    """
     before = current.set(None if calls else UNOBSERVED)
     try:
         yield
@@ -91,7 +100,9 @@ def recording(*, calls: bool) -> Iterator[None]:
 
 
 class _Instruments:
-    """The tracer and the histograms of one pair of providers."""
+    """The tracer and histograms that were created from one OpenTelemetry tracer provider and one
+    meter provider.
+    """
 
     def __init__(self, tracer_provider: Any, meter_provider: Any) -> None:
         self.tracer = tracer_provider.get_tracer("kvraft_client")
@@ -299,7 +310,7 @@ def _instruments_of(*providers: Any) -> _Instruments | None:
 
 
 def start_rpc(start: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
-    """Start a gRPC call that OpenTelemetry's gRPC instrumentation leaves alone.
+    """Start a gRPC call with OpenTelemetry's gRPC instrumentation suppressed.
 
     That instrumentation would replace a stream by a generator, which cannot be cancelled. It would
     also attach the stream that all calls share to the trace of the first call.

@@ -1,4 +1,4 @@
-"""The values of access control, which the methods of `kv.access` take and return."""
+"""The data classes for access control, which the methods of `kv.access` take and return."""
 
 import shlex
 from dataclasses import dataclass, field
@@ -38,12 +38,14 @@ _FORMS = (
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """A verb on the keys or lock names with `start <= name < end`. `str()` gives its text form.
+    """A permission to perform one kind of operation (the verb) on the keys or lock names with
+    `start <= name < end`. `str()` gives the grant's text form.
 
     Attributes:
-        verb: "read" or "write" for keys, "lock" for lock names, "see" for names in listings,
-            "operate" for leadership and members, "backup" for backups, or "admin" for everything.
-            No verb but "admin" includes another. The last three verbs have no range.
+        verb: "read" or "write" for keys, "lock" for lock names, "see" for seeing names in lists of
+            locks and leases, "operate" for leadership and members, "backup" for backups, or "admin"
+            for everything. No verb but "admin" includes another. The last three verbs have no
+            range.
         start: The first name of the range.
         end: The first name after the range, or None if the range has no upper bound.
     """
@@ -63,7 +65,7 @@ class Grant:
         """Return a grant on one key or lock name.
 
         Args:
-            verb: The verb.
+            verb: The kind of operation to allow, such as "read".
             key: The key or the lock name.
         """
         return cls(verb, key, key + b"\0")
@@ -73,7 +75,7 @@ class Grant:
         """Return a grant on all names with a prefix.
 
         Args:
-            verb: The verb.
+            verb: The kind of operation to allow, such as "read".
             prefix: The prefix. The empty prefix matches all names.
         """
         return cls(verb, prefix, prefix_end(prefix))
@@ -117,7 +119,9 @@ class Grant:
 
 
 def _bounds_of(words: list[bytes]) -> tuple[bytes, bytes | None] | None:
-    """Return the range that the words of a target describe, or None if they are malformed."""
+    """Return `(start, end)` for the words that follow the verbs in a grant's text form, such as
+    `prefix P`. Return None if the words are malformed.
+    """
     if len(words) == 1 and b"*" not in words[0][:-1]:  # An inner star would look like a wildcard.
         form = b"prefix" if words[0].endswith((b"/", b"*")) else b"key"
         words = [form, words[0].removesuffix(b"*")]
@@ -259,7 +263,7 @@ class UserRemoval:
 
 @dataclass(frozen=True, slots=True)
 class CallerRights:
-    """The user that the cluster sees in this client's calls, and that user's rights.
+    """The user as whom the cluster authenticates this client, and that user's rights.
 
     Attributes:
         mode: The access mode. Unless it is "on", the cluster allows every request.
@@ -285,10 +289,12 @@ class AccessStatus:
         users: The number of users.
         admins: The enabled users that have the right `admin` and a credential.
         obstacles: The reasons why this client could not switch access control on now.
-        pending_members: In the mode "on", the members that have not confirmed that they enforce it.
+        pending_members: In the mode "on", the members that have not yet confirmed that they enforce
+            access control.
         admins_expire: The time at which the last credential of `admins` expires, or None if one of
             them never expires.
-        expiring_tokens: The first 100 of the tokens for which `kvraft status` warns of an expiry.
+        expiring_tokens: The tokens that expire soon, at most 100. `kvraft status` warns about these
+            tokens.
     """
 
     mode: Mode
@@ -305,7 +311,7 @@ class AccessCheck:
     """Whether a user has a right. The object is true if the user has the right.
 
     Attributes:
-        allowed: Whether the user has the right on its whole range.
+        allowed: Whether the user has the right on the whole range that was checked.
         roles: The user's roles, each with only those grants that contribute to the right.
         message: The reason why the user lacks the right, or an empty string.
     """
@@ -320,7 +326,8 @@ class AccessCheck:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Requests of one user that a node has refused for one reason, or would have refused.
+    """A count of one user's requests that a node has denied for the same reason. In dry-run mode,
+    it counts the requests that the node would have denied.
 
     Attributes:
         node: The name of the node that received the requests.
@@ -341,7 +348,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Refusals:
-    """The refusals that the nodes have recorded.
+    """The denied requests that the nodes' access control has recorded.
 
     Attributes:
         refusals: The refusals of all nodes that responded.
@@ -364,8 +371,8 @@ class Quota:
         max_bytes: The maximum total size of the keys and their values, or None for no limit.
         used_keys: The current number of keys.
         used_bytes: The current total size.
-        counting: Whether the store still measures the keys of a new quota, so that `used_bytes` is
-            too low.
+        counting: True while the store is still adding up the sizes of the existing keys for a new
+            quota. Until it has finished, `used_bytes` is too low.
     """
 
     prefix: bytes

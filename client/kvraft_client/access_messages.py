@@ -1,4 +1,4 @@
-"""Converts between the values of access control and their protobuf messages."""
+"""Converts between the data classes of `kvraft_client.access` and their protobuf messages."""
 
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta

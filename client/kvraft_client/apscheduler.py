@@ -93,7 +93,8 @@ class OnceExecutor(BaseExecutor):
     - If a due job has to wait for kvraft or a free thread, the first four minutes do not count
       toward `misfire_grace_time`.
     - After `remove_job` or `pause_job` has returned, this process starts no run of the job, even if
-      one was already due. Only missed runs that have begun to run in a row continue after a pause.
+      one was already due. There is one exception: if the process is already catching up on several
+      missed runs, `pause_job` does not stop the rest of them.
     - Postponing a job's next run in one process postpones it in all processes.
     - Once a job has run, only a change of its trigger can make its next run earlier. Otherwise,
       every process that rescheduled the job would cause an extra run.
@@ -241,7 +242,9 @@ class OnceExecutor(BaseExecutor):
             self._send(Notice(change, now, key, job, at, is_final=has_ended, permit=permit))
 
     def _permit(self, key: tuple[str, str]) -> Permit:
-        """Return a job's permit. A resumed job gets a new one."""
+        """Return the `Permit` that lets this process start a job. Pausing a job revokes its permit,
+        so a resumed job gets a new one.
+        """
         permit = self._permits.setdefault(key, Permit())
         if permit.is_revoked:
             permit = self._permits[key] = Permit(removed=permit.removed)

@@ -33,7 +33,9 @@ class Credential:
     """The secrets with which a client identifies itself. All fields are empty if it has none."""
 
     token: str = field(default="", repr=False)
-    """The token that calls carry. A client with a password has none until it has logged in."""
+    """The bearer token that is sent with each call. A client that uses a password has no token
+    until it has logged in.
+    """
     token_file: Path | None = None
     user: str = ""
     password: str = field(default="", repr=False)
@@ -45,7 +47,9 @@ class Credential:
         return bool(self.user) and not self.token
 
     def reread(self) -> "Credential":
-        """Return the credential with the current content of its file, if that file is readable."""
+        """Return this credential with the token or password read again from its file. If there is
+        no readable file, return the credential unchanged.
+        """
         with suppress(InvalidRequest):
             if self.token_file is not None and self.token_file.is_file():
                 return replace(self, token=_token_in(self.token_file))
@@ -54,7 +58,9 @@ class Credential:
         return self
 
     def cleartext_problem(self, endpoint: str, secret: str) -> str | None:
-        """Return why a secret must not travel to an endpoint without TLS, or None."""
+        """Return an error message if a secret must not be sent to `endpoint` without TLS, or None
+        if sending it is allowed.
+        """
         secret = secret or ("password" if self.user else "token" if self.token else "")
         if self.allow_cleartext or not secret or _is_loopback(endpoint):
             return None
@@ -101,7 +107,9 @@ def credential_of(
 def _with_defaults(
     identities: dict[str, File | None], passwords: dict[str, File | None]
 ) -> dict[str, str]:
-    """Return the arguments that are in effect, or raise InvalidRequest if they are ambiguous."""
+    """Return the credential arguments that are set, with defaults from the environment. Raises
+    InvalidRequest if they conflict or are incomplete.
+    """
     given = _one_of(identities, has_defaults=True)
     given |= _one_of(passwords, has_defaults="user" in given)
     has_password = "password" in given or "password_file" in given
@@ -121,7 +129,11 @@ def _with_defaults(
 
 
 def _one_of(arguments: dict[str, File | None], *, has_defaults: bool) -> dict[str, str]:
-    """Return the one argument of a group that is set. If none is passed, use the environment."""
+    """Return the argument that is set among mutually exclusive `arguments`, as a dictionary.
+
+    If none was passed and `has_defaults` is true, read their environment variables instead. Raises
+    InvalidRequest if more than one is set.
+    """
     is_default = has_defaults and all(each is None for each in arguments.values())
     if is_default:
         arguments = {name: os.environ.get(VARIABLES[name]) for name in arguments}
@@ -146,10 +158,11 @@ def _allows_cleartext(given: object) -> bool:
 def read_secret(kind: str, file: File) -> str:
     """Return the text of a token or password file, without its final line break.
 
-    The file may have a byte order mark, and be in UTF-16. A token loses the blank space around it,
-    but a password does not.
+    The file may have a byte order mark, and may be in UTF-16. Surrounding whitespace is stripped
+    from a token, but not from a password.
 
-    The errors name a file only if it exists, because the path may be a secret given by mistake.
+    Error messages include the path only if the file exists, because the user may have passed the
+    secret itself instead of a path.
     """
     try:
         with Path(file).open("rb") as opened:
@@ -174,7 +187,10 @@ def _token_in(file: Path) -> str:
 
 
 def _checked(token: str) -> str:
-    """Return a token without surrounding whitespace. gRPC's own error would show a bad token."""
+    """Strip whitespace from a token, and raise InvalidRequest if the token is malformed.
+
+    gRPC would also reject a malformed token, but its error message would reveal the token.
+    """
     token = bare_token(token)
     if len(token) > SECRET_BYTES or not _TOKEN.fullmatch(token):
         raise InvalidRequest(

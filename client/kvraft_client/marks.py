@@ -28,8 +28,8 @@ MARKER_PREFIX = b"kvraft/once/"
 """
 
 Names = dict[str, list[str]]
-"""The names of a call's arguments: the fields of each model by class name, and the function's
-parameters under `PARAMETERS`.
+"""The parameter and field names of an idempotent call. Maps the class name of each model in the
+call to the model's field names, and `PARAMETERS` to the function's parameter names.
 """
 PARAMETERS = ""
 
@@ -100,8 +100,8 @@ class RunRecord:
     credential.
     """
     names: Names | None = field(default=None, hash=False)
-    """The parameters and model fields that the hashes cover, without their values. Releases up to
-    0.4.0 do not store them.
+    """The names of the function parameters and model fields that this record's hashes cover.
+    Releases up to 0.4.0 do not store the names.
     """
 
     @property
@@ -173,12 +173,16 @@ class Digests(NamedTuple):
     """
 
     def has_key_of(self, recorded: RunRecord) -> bool:
-        """Return whether the key's objects and the secrets are those of a recorded call."""
+        """Return whether this call has the same idempotency key objects and secret arguments as the
+        `recorded` call. True if either call has no fingerprint to compare.
+        """
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
         return not recorded.fingerprint or self.fingerprint in accepted
 
     def matches(self, recorded: RunRecord) -> bool:
-        """Return whether these are the hashes of a recorded call."""
+        """Return whether this call has the same idempotency key objects and arguments as the
+        `recorded` call, judging by their hashes.
+        """
         has_equal_arguments = bool(self.arguments) and self.arguments == recorded.arguments
         return self.has_key_of(recorded) and (
             self.request == recorded.request or has_equal_arguments
@@ -196,9 +200,10 @@ class FunctionCall(Protocol):
         """
 
     def extends(self, recorded: RunRecord) -> bool | None:
-        """Return whether this is a recorded call with additional names that have their defaults.
+        """Return whether this call equals the `recorded` call, apart from newly added parameters
+        and model fields that have their default values.
 
-        Return None if the search for these names has reached its limit.
+        Return None if the search for the added parameters and fields reached its work limit.
         """
 
 
@@ -410,7 +415,7 @@ class Plan:
     call: FunctionCall | None = None
     """The arguments, if this is the call of a decorated function."""
     caller: str = ""
-    """The HTTP client that sent the request, as operators see it."""
+    """The ID of the HTTP client that sent the request, in the form that is shown to operators."""
 
     def allows_repeat(self, error: BaseException) -> bool:
         """Return whether the next call may run the function again after this exception."""
@@ -420,7 +425,9 @@ class Plan:
         )
 
     def refusal(self, marker: bytes, recorded: RunRecord) -> KeyReused | None:
-        """Return the error for this call if it differs from the recorded call with its key."""
+        """Return a KeyReused error if this call differs from `recorded`, the earlier call with the
+        same idempotency key. Return None if the calls match.
+        """
         digests = Digests(self.request, self.fingerprint, self.arguments)
         if digests.matches(recorded):
             return None
@@ -451,7 +458,9 @@ class Plan:
 
 
 def _changed_names(before: Names, now: Names) -> str:
-    """Describe the parameters and fields that only one of two calls has, for an error message."""
+    """Describe the parameters and model fields that were added or removed between the first call
+    and its retry, for an error message.
+    """
     changes = []
     for verb, first, second in ("added", now, before), ("removed", before, now):
         found = [
@@ -466,7 +475,9 @@ def _changed_names(before: Names, now: Names) -> str:
 
 
 def _retried_errors(error: BaseException) -> tuple[object, ...]:
-    """Return what a Celery task has passed to `self.retry(exc=...)`, if `error` is that retry."""
+    """If `error` is Celery's `Retry` exception, return the objects in it, which include the error
+    that the task passed to `self.retry(exc=...)`. Otherwise return an empty tuple.
+    """
     celery = sys.modules.get("celery.exceptions")
     if celery is None or not isinstance(error, celery.Retry):
         return ()

@@ -11,8 +11,8 @@ _KEY = "kvraft-cluster"
 
 
 def metadata_of(config: ClientConfig, address: str) -> Metadata | None:
-    """Return the metadata of the calls to an endpoint. A node rejects a call that names another
-    cluster.
+    """Return the gRPC metadata for calls to an endpoint: the expected cluster name and the token,
+    if any. A node rejects a call that names a different cluster than its own.
     """
     metadata: Metadata = ((_KEY, config.cluster),) if config.cluster else ()
     if config.credential.token and not config.cleartext_problem(address):
@@ -21,7 +21,9 @@ def metadata_of(config: ClientConfig, address: str) -> Metadata | None:
 
 
 def names_cluster(sent: Metadata | None) -> bool:
-    """Return whether the node must echo a cluster name before it may receive requests."""
+    """Return whether the metadata `sent` includes an expected cluster name. If so, the node must
+    echo that name before the client sends it requests.
+    """
     return sent is not None and sent[0][0] == _KEY
 
 

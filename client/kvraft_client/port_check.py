@@ -1,4 +1,4 @@
-"""The parts of a port check that both clients share.
+"""The code for port checks that the synchronous and the asyncio client share.
 
 A port check finds out whether a server responds at an endpoint, at a tenth of the cost of a gRPC
 connection attempt. It connects, sends the first bytes of the protocol, and waits for any response.
@@ -21,8 +21,9 @@ def host_and_port(endpoint: str) -> tuple[str, int]:
 
 @lru_cache(maxsize=64)
 def first_bytes(host: str, *, tls: bool) -> bytes:
-    """Return the bytes with which a client opens a connection. The handshake is never continued,
-    so the same ClientHello can be sent repeatedly.
+    """Return the first bytes that a client sends on a new connection: the HTTP/2 preface, or a
+    ClientHello if `tls` is true. The TLS handshake is never continued, so the same ClientHello can
+    be sent repeatedly.
     """
     if not tls:
         return _PREFACE

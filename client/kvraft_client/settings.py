@@ -57,9 +57,10 @@ class _Listing(local):
     """The names that this thread's latest iteration over a `Settings` object has yielded.
 
     `dict(settings)` first lists the names and then looks each one up, so a setting can be deleted
-    in between. That lookup gets the listed value. The names are recognized by their identity, and
-    only once, so any other lookup of a deleted setting still fails. A listing expires after
-    `STALL_S`, the age up to which the cache itself counts as up to date.
+    in between. The lookup then returns the value that the setting had when the iteration began.
+    This works only once per name, and only for the very string object that the iteration yielded,
+    so any other lookup of a deleted setting still fails. The saved values expire after `STALL_S`,
+    the age up to which the cache itself counts as up to date.
     """
 
     def __init__(self) -> None:
@@ -67,7 +68,9 @@ class _Listing(local):
         """The `id` of the `Settings` object."""
         self.expires_at = -inf
         self.unread: dict[int, tuple[str, str]] = {}
-        """The name and value of each setting that has not been looked up, by the name's `id`."""
+        """The settings that the iteration has listed and that have not been looked up yet. Maps the
+        `id()` of each name string to the name and its value.
+        """
 
 
 _listing = _Listing()
@@ -80,11 +83,12 @@ class Settings(Mapping[str, str]):
     process loads all values on its first read, and a background thread then keeps them up to date
     with a watch.
 
-    A setting whose key does not exist has its value from `defaults`, if any.
+    If a setting's key does not exist, the value comes from `defaults`, if it is listed there.
 
     A concurrent deletion does not break `dict(settings)` or a loop over the names. If a setting is
-    deleted after the iteration has begun, the first `settings[name]` with the name that it yielded
-    returns the last value. This applies for 5 s, in the same thread, and until `refresh()`.
+    deleted after the iteration has begun, the first `settings[name]` with a name that the iteration
+    yielded still returns the setting's last value. This applies only in the same thread, for at
+    most 5 s, and only until `refresh()` is called.
 
     The cached values can be a few milliseconds older than the values in the store. If you need the
     latest values, call `refresh()`.
@@ -100,8 +104,8 @@ class Settings(Mapping[str, str]):
     seconds after the first attempt to load them. After that, reads immediately return the
     `fallback` values, or raise `Unavailable` if you did not pass `fallback`.
 
-    While access control is on, the client's user needs the right `read` on the prefix. Without it,
-    reads raise `AccessDenied` where they would raise `Unavailable` during an outage.
+    While access control is on, the client's user needs the right `read` on the prefix. Without that
+    right, reads behave as during an outage, but raise `AccessDenied` instead of `Unavailable`.
     """
 
     _copy: "_Copy"

@@ -1,4 +1,7 @@
-"""Finds the `Turns` object that the clients of this process with the same endpoints share."""
+"""Lets the clients of one process take turns checking their endpoints during an outage.
+
+Clients with the same endpoints share one `Turns` object, which decides which client checks next.
+"""
 
 import threading
 from collections.abc import Hashable
@@ -11,7 +14,9 @@ from kvraft_client.policy.outage import Outage, Turns
 
 
 class SharedTurns(Turns):
-    """Turns with a mutex, for clients on several threads and event loops."""
+    """A `Turns` object, which schedules endpoint checks during an outage, with a mutex so that
+    clients on several threads and event loops can share it.
+    """
 
     def __init__(self, outage: Outage) -> None:
         super().__init__(outage)
@@ -19,12 +24,18 @@ class SharedTurns(Turns):
 
 
 _shared: WeakValueDictionary[Hashable, SharedTurns] = WeakValueDictionary()
-"""The turns of the current outages. Only clients that are in an outage keep an entry alive."""
+"""The shared `Turns` objects, by endpoints and connection settings. The references are weak, so an
+entry exists only while a client that is in an outage uses it.
+"""
 reset_in_child(_shared.clear)
 
 
 def turns_for(config: ClientConfig, outage: Outage) -> SharedTurns:
-    """Return the turns of all clients that reach the same endpoints in the same way."""
+    """Return the object that schedules a client's endpoint checks during an outage.
+
+    Clients share the object if they have the same endpoints and channel factory, and either all or
+    none of them use TLS. A client with a custom clock gets its own object.
+    """
     made = SharedTurns(outage)
     if config.clock is not boot_time:  # The times of different clocks cannot be compared.
         return made

@@ -15,8 +15,9 @@ VARIABLES = {
     "cert": "KVRAFT_TLS_CERT",
     "key": "KVRAFT_TLS_KEY",
 }
-"""The constructor arguments that `from_env` reads from the environment. The constructor itself
-reads the variables of the credential.
+"""Maps each constructor argument that `from_env` reads from the environment to its variable. The
+variables for the token, user and password are not listed, because the constructor itself reads
+them.
 """
 
 

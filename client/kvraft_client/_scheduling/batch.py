@@ -52,14 +52,15 @@ class _OnTime:
 class Permit:
     """Lets this process start a job, until the application pauses or removes the job.
 
-    The application's thread changes a permit before `pause_job` or `remove_job` returns. The
+    The application's thread revokes the permit before `pause_job` or `remove_job` returns. The
     dispatcher learns of the change only later, when it may already have reserved a run.
     """
 
     is_revoked: bool = False
     removed: Event = field(default_factory=Event)
-    """Set when the job is removed, which also stops a batch that has begun. A resumed job's new
-    permit shares this event, because a batch from before the pause may still be running.
+    """Set when the job is removed, which also stops the job's remaining due runs. If a paused job
+    is resumed, its new `Permit` shares this event, because runs from before the pause may still be
+    in progress.
     """
 
 
@@ -162,7 +163,9 @@ class Batch:
                     self._end(self._begin(at), [])
 
     def _is_dropped(self, at: datetime, run: Run | None) -> bool:
-        """Report a run as missed if the job was removed while the run's start was recorded."""
+        """Return whether the job was removed while the start of this run was being recorded in the
+        store. If so, report the run as missed.
+        """
         is_removed = self.permit.removed.is_set()
         if is_removed:
             self.miss(at)
@@ -170,7 +173,9 @@ class Batch:
         return is_removed
 
     def withdraw(self) -> None:
-        """Leave the runs to other processes, instead of starting the batch."""
+        """Undo this process's reservation of the due runs, so that another process can execute
+        them.
+        """
         self.is_over = True
         if self.claim is not None:
             self.schedule.withdraw(self.claim)

@@ -97,7 +97,9 @@ class Timeline:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the job was paused or removed, or changed before any fire time was due."""
+        """Whether all of this timeline's fire times are cancelled, because the job was paused or
+        removed, or was changed before any fire time was due.
+        """
         return self.until == LONG_AGO
 
     @property

@@ -6,8 +6,9 @@
 The middleware in the `asgi` and `wsgi` submodules does the same for HTTP requests with an
 `Idempotency-Key` header.
 
-Workers of version 0.4.0 can share keys with newer workers. If a deployment has added a parameter or
-a model field, they raise `KeyReused` for the calls that the new deployment has recorded.
+Workers of version 0.4.0 can share keys with newer workers. However, if a new deployment adds a
+function parameter or a model field, the 0.4.0 workers raise `KeyReused` when they retry a call that
+the new deployment has recorded.
 
 Workers of version 0.3.0 can share keys with newer workers, with these limitations:
 
@@ -89,8 +90,8 @@ def idempotent(
 
     A retry still matches after the function has gained a parameter, or a pydantic model or
     dataclass has gained a field, if the new parameter or field has its default value. To find that
-    out, the decorator may call a field's default factory. A changed default, or a removed parameter
-    or field, makes a different call.
+    out, the decorator may call a field's default factory. If a default has changed, or a parameter
+    or field was removed, the retry counts as a different call.
 
     The key is converted to text. Strings, numbers, UUIDs, dates, enums, paths and IP addresses are
     compared by that text alone. If a key contains a set, wrap the set in `sorted()`. Otherwise its

@@ -5,9 +5,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from urllib.parse import parse_qsl
 
 SHOWN_MAX = 200
-"""Maximum number of characters of a caller in a run record."""
+"""Maximum number of characters of the HTTP client's ID that are stored in a run record."""
 SECRET_MIN = 8
-"""A credential of at least this length is also recognized as a part of a longer text."""
+"""Minimum length for a substring match between a credential and an HTTP client's ID. Shorter
+strings match only if they are equal.
+"""
 _CREDENTIAL = re.compile(
     r"authorization|authentication|auth$|bearer|cookie|credential|jwt|assertion|key|passw|secret"
     r"|session|signature|token",
@@ -17,8 +19,8 @@ _CREDENTIAL = re.compile(
 
 
 def shown_caller(caller: str, headers: Mapping[str, Sequence[str]], query: bytes) -> str:
-    """Return the caller for a run record, or "" if it is or contains one of the request's
-    credentials.
+    """Return the HTTP client's ID as it is stored in a run record, where operators can read it.
+    Return "" if the ID could reveal a credential from the request's headers or query string.
     """
     for credential in _credentials(headers, query):
         for part in (credential, *re.split(r'[\s;,="]+', credential)):

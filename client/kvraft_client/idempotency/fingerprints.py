@@ -72,7 +72,9 @@ class ModelReader:
         return model.model_dump(mode="json")
 
     def _excluded(self, value: Any) -> dict[Any, Any]:
-        """Return the omitted fields within a value, in the form of pydantic's `exclude` option."""
+        """Return the fields to leave out of `value` and of the models nested in it, in the format
+        of pydantic's `exclude` option.
+        """
         parts: Mapping[Any, Any] = {}
         if is_model(value) and getattr(value, "__pydantic_root_model__", False):
             return self._excluded(value.root)
@@ -337,13 +339,15 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any], reader: ModelRe
 
 
 class ArgumentContent(_Content):
-    """Computes the `arguments` hash without many combinations of names, and reuses the hashes of
-    the parts that a combination does not affect.
+    """Computes a call's `Digests.arguments` hash repeatedly, each time with a different set of
+    parameters and model fields left out.
+
+    Each set is given as a bit mask. The hashes of the parts that a set does not affect are cached.
 
     Args:
-        arguments: The arguments that are compared.
-        bits: The bit of each name that may be left out, by the `id()` of its model or of
-            `arguments`.
+        arguments: The call's arguments that a retry must match, by parameter name.
+        bits: The mask bit of each parameter or field that may be left out. The outer key is the
+            `id()` of the field's model, or of `arguments` for a parameter.
     """
 
     def __init__(self, arguments: dict[str, Any], bits: Mapping[int, Mapping[str, int]]) -> None:
@@ -351,13 +355,16 @@ class ArgumentContent(_Content):
         self._arguments, self._bits = arguments, bits
         self._combination = self._seen = 0
         self._items: dict[tuple[int, int], tuple[int, dict[int, str], object]] = {}
-        """For each item of a mapping: the bits within it, its hashes by combination, and the item
-        itself, which keeps its `id()` in use.
+        """A cache of the hashes of dictionary items. Each value holds the mask bits of the optional
+        fields inside the item, the item's hash for each combination of those bits, and the item
+        itself, so that its `id()` cannot be reused.
         """
         self.digest(0)
 
     def digest(self, combination: int) -> str:
-        """Return the hash without the names whose bits are set in `combination`."""
+        """Hash the arguments, leaving out the parameters and fields whose bits are set in the mask
+        `combination`.
+        """
         self._combination, self._objects = combination, 0
         return _digest(self.of(self._without(self._arguments, self._arguments)))
 
@@ -426,7 +433,9 @@ def fingerprint(arguments: dict[str, Any], reader: ModelReader) -> str:
 
 
 def json_of(value: object, reader: ModelReader) -> str:
-    """Return the text by which an argument is compared."""
+    """Return the JSON text of an argument, which is hashed to compare a retry with the first
+    call.
+    """
     return json.dumps(value, default=partial(_plain, reader), sort_keys=True)
 
 

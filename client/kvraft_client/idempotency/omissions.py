@@ -1,7 +1,10 @@
-"""Searches for the parameters and fields that a call has gained, if its record does not name them.
+"""Helps to match a retry with its first call after a deployment has added parameters or fields.
 
-The search hashes the call without each combination of the candidates. A combination is a bit mask,
-and all work that does not depend on it is done once.
+Some run records do not show which parameters and model fields the first call had. The candidates
+are then the retry's parameters and fields that have their default values. The search leaves out
+each combination of candidates in turn, and compares the resulting hash with the recorded hash. A
+combination is a bit mask with one bit per candidate. Work that is the same for all combinations is
+done once.
 """
 
 import json
@@ -13,21 +16,29 @@ from typing import Any
 from kvraft_client.idempotency.fingerprints import ModelReader, json_of
 
 Omitted = Mapping[int, Sequence[str]]
-"""Names to leave out, by the `id()` of their model or of the dictionary of arguments."""
+"""The parameters and model fields to leave out of a hash. The key is the `id()` of the fields'
+model, or of the argument dictionary for parameters.
+"""
 
 COMBINATIONS_MAX = 20_000
-"""Maximum number of combinations that are tried for one call."""
+"""Maximum number of combinations of possibly new parameters and fields that are tried when a retry
+is matched with its first call.
+"""
 BYTES_MAX = 400_000_000
-"""Maximum number of bytes that are hashed for one call. Large arguments get fewer combinations."""
+"""Maximum number of bytes that are hashed when a retry is matched with its first call. With large
+arguments, fewer combinations of possibly new parameters and fields are therefore tried.
+"""
 _START = "\0"
 """Marks the start of a JSON object's members. JSON text never contains this character."""
 
 
 def likely_additions(groups: Sequence[Sequence[int]]) -> Iterator[int]:
-    """Yield every combination of the bits, from the smallest to the largest.
+    """Yield a bit mask for each set of parameters and fields that a deployment may have added,
+    starting with the smallest sets.
 
-    A deployment usually appends names to a declaration, so every second combination consists of the
-    last bits of the groups.
+    Each group holds the bits of one function's parameters or one model's fields, in declaration
+    order. New parameters and fields are usually appended, so the results alternate between
+    arbitrary sets and sets that are taken from the ends of the groups. A mask can be yielded twice.
     """
     bits = [bit for group in groups for bit in group]
     sizes = range(1, len(bits) + 1)
@@ -48,11 +59,12 @@ def _ends(groups: Sequence[Sequence[int]], size: int) -> Iterator[int]:
 
 
 class RequestText:
-    """The text that the `request` hash covers, split at the names that may be left out.
+    """A call's arguments as the text from which `Digests.request` is hashed. The text is split into
+    pieces, so that parameters and model fields can be left out cheaply.
 
     Args:
-        arguments: The arguments that are compared.
-        choices: The name of each candidate, by its bit.
+        arguments: The call's arguments that a retry must match, by parameter name.
+        choices: Maps each mask bit to the parameter or field that the bit leaves out.
     """
 
     def __init__(self, arguments: dict[str, Any], choices: Mapping[int, Omitted]) -> None:
@@ -71,7 +83,9 @@ class RequestText:
         self.size = sum(len(text) for _, text in self._pieces)
 
     def digest(self, combination: int) -> str:
-        """Return the `request` hash without the names of a combination."""
+        """Hash the text, leaving out the parameters and fields whose bits are set in the mask
+        `combination`.
+        """
         text = "".join([text for mask, text in self._pieces if not mask & combination])
         text = text.replace(f"{_START}, ", "").replace(_START, "")
         return sha256(text.encode()).hexdigest()[:32]
@@ -82,7 +96,10 @@ class RequestText:
         self._pieces.append((mask, text))
 
     def _split(self, mask: int, value: Any, variants: dict[int, Any]) -> None:
-        """Add JSON data. `variants` holds the same data without each candidate."""
+        """Append `value` as pieces of JSON text, each tagged with the mask bits that leave it out.
+
+        `variants` maps each bit to the form that `value` has when that bit's field is left out.
+        """
         variants = {bit: it for bit, it in variants.items() if type(it) is type(value)}
         variants = {bit: it for bit, it in variants.items() if it != value}
         if variants and isinstance(value, dict):

@@ -30,16 +30,18 @@ BODY_MAX_BYTES = 16 << 20
 NAME_MAX = 400
 """Maximum bytes of the HTTP method and path in a stored response's key. A longer path is hashed."""
 DENIALS_MAX = 10
-"""Maximum number of paths whose missing grant is logged in one `DENIALS_INTERVAL_S`."""
+"""Maximum number of HTTP routes for which a permission error from the store is logged within
+`DENIALS_INTERVAL_S`.
+"""
 DENIALS_INTERVAL_S = 60.0
-"""Seconds after which a path's missing grant is logged again."""
+"""Seconds after which a permission error from the store is logged again for the same HTTP route."""
 SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
 """The default HTTP statuses that mean that a request had no effect and can be retried."""
 
 NO_KEY = "no-key/"
-"""Starts the run key of a request without an `Idempotency-Key`. Every other run key starts with the
-hexadecimal hash of the caller.
+"""Prefix of the key under which a request without an `Idempotency-Key` is recorded. It cannot
+collide with the keys of other requests, which start with a hexadecimal hash of the client's ID.
 """
 
 Caller = str | Callable[[Any], object] | None
@@ -150,7 +152,7 @@ def check_size(size: int, *, announced: int | None) -> None:
 
 
 def run_name(method: str, path: str) -> str:
-    """Return the name under which the requests with a method and a path are stored."""
+    """Return the NAME in `kvraft/once/NAME/KEY` for requests with this HTTP method and path."""
     name = f"{method} {path}"
     if len(name.encode()) > NAME_MAX:
         return f"{method} {sha256(path.encode()).hexdigest()}"
@@ -158,7 +160,9 @@ def run_name(method: str, path: str) -> str:
 
 
 class _DenialLog:
-    """Logs missing grants at a bounded rate, because any HTTP client can invent new paths."""
+    """Logs the store's permission errors, once per HTTP route and interval. The number of routes is
+    limited too, because any HTTP client can invent new paths.
+    """
 
     def __init__(self) -> None:
         self._lock = Lock()

@@ -1,9 +1,9 @@
 """Recognizes the retry of a call after a deployment has added parameters or model fields.
 
-A run record holds hashes of all arguments together, and the names of the parameters and fields that
-these hashes cover. If a retry has additional names, and each of them has its default value, the
-retry is hashed again without them. Every other value is still compared, including the defaults that
-both deployments have.
+The first call's record holds hashes over all its arguments, and the names of the parameters and
+fields that these hashes cover. If a retry has parameters or fields that the record does not list,
+and each of them has its default value, the retry is hashed again without them. Every other value is
+still compared, including the defaults that both deployments have.
 """
 
 import sys
@@ -28,23 +28,29 @@ from kvraft_client.idempotency.fingerprints import (
 from kvraft_client.marks import PARAMETERS, Names, RunRecord
 
 _CHECKS_MAX = 256
-"""Maximum number of combinations for which the search hashes the whole call, including its key."""
+"""Maximum number of full comparisons of a retry with its first call, each with a different set of
+parameters and fields left out. A full comparison hashes the key and all arguments again.
+"""
 _DUMPS = frozenset({"model_dump", "dict", "asdict", "astuple", "vars", "__dict__"})
-"""The usual ways to get all fields of a model."""
+"""Names of the functions and attributes that are commonly used to get all fields of a model."""
 
 
 class _Candidate(NamedTuple):
-    """A parameter or a field that may be new."""
+    """A function parameter or model field that may have been added since the first call."""
 
     kind: type | None
     """The model's class, or None for a parameter."""
     name: str
     holders: list[int]
-    """The `id()` of each object in which the name has its default value."""
+    """The `id()` of each model in which the field has its default value. For a parameter, the
+    `id()` of the argument dictionary.
+    """
 
 
 def reads_all_fields(make_key: object) -> bool:
-    """Return whether a key function names `model_dump`, `astuple` or a similar function."""
+    """Return whether the function that builds the idempotency key appears to read all fields of a
+    model, because it uses `model_dump`, `astuple` or a similar function.
+    """
     used = getattr(getattr(make_key, "__code__", None), "co_names", ())
     return not _DUMPS.isdisjoint([*used, getattr(make_key, "__name__", "")])
 
@@ -60,7 +66,7 @@ class Call:
     def __init__(
         self, key: list[Any], arguments: dict[str, Any], parameters: Mapping[str, Parameter]
     ) -> None:
-        """Hash the parts of the idempotency key, and the arguments that are compared."""
+        """Hash the parts of the idempotency key, and the arguments that a retry must match."""
         self._key, self._arguments, self._parameters = key, arguments, parameters
         reader = ModelReader()
         self.digests = digests_of(key, arguments, reader)
@@ -76,8 +82,9 @@ class Call:
         Args:
             text: The key's text.
             others: Further values from which the key may have been built.
-            is_dump: Whether the key's function reads all fields of a model. Otherwise a text such
-                as `id=1` or `(1,)` consists of fields that the programmer has chosen.
+            is_dump: Whether the function that builds the key reads all fields of a model. If not, a
+                text such as `id=1` or `(1,)` causes no warning, because the programmer has chosen
+                those fields explicitly.
         """
         if not is_dump and not any(each in text for each in ("=", '":', "':")):
             return
@@ -106,9 +113,10 @@ class Call:
         return "" if final == self.digests.fingerprint else final
 
     def extends(self, recorded: RunRecord) -> bool | None:
-        """Return whether this is a recorded call with additional names that have their defaults.
+        """Return whether this call equals the `recorded` call, apart from newly added parameters
+        and model fields that have their default values.
 
-        Return None if the search for these names has reached its limit.
+        Return None if the search for the added parameters and fields reached its work limit.
         """
         kinds = dict.fromkeys(each.__class__ for each in self._models)
         namesakes = Counter(each.__name__ for each in kinds)
@@ -130,7 +138,11 @@ class Call:
     def _search(
         self, added: list[_Candidate], possible: list[_Candidate], recorded: RunRecord
     ) -> bool | None:
-        """Compare a record with this call, without `added` and each combination of `possible`."""
+        """Return whether this call matches `recorded` once some parameters and fields are left out.
+
+        Those in `added` are always left out, and each combination of those in `possible` is tried.
+        Return None if the search reaches its work limit.
+        """
         candidates = {1 << index: each for index, each in enumerate([*added, *possible])}
         always = (1 << len(added)) - 1
         groups: dict[type | None, list[int]] = {}
@@ -172,7 +184,10 @@ class Call:
         return digests._replace(fingerprint=fingerprint).matches(recorded)
 
     def _with_default(self, kind: type | None, name: str) -> list[_Candidate]:
-        """Return a parameter or a field as a candidate, unless it never has its default value."""
+        """Return a list with one `_Candidate` if the parameter or field `name` has its default
+        value anywhere in this call, and otherwise an empty list. `kind` is the field's model class,
+        or None for a parameter.
+        """
         if kind is None:
             is_default = partial(_is_default_argument, self._parameters[name])
             holders = [id(self._arguments)] if _holds(is_default, self._arguments[name]) else []
@@ -271,7 +286,9 @@ def _is_default(value: object, default: Any) -> bool:
 
 
 def _declared_default(field: Any, siblings: dict[str, Any]) -> object:
-    """Return a pydantic field's default, whose factory can take the model's other fields."""
+    """Return a pydantic field's default value. A default factory that accepts the model's other
+    field values is called with `siblings`.
+    """
     takes_siblings = getattr(field, "default_factory_takes_validated_data", False)
     options = {"validated_data": siblings} if takes_siblings else {}
     return field.get_default(call_default_factory=True, **options)

@@ -32,7 +32,9 @@ class AioCall(ABC):
         """Cancel the call from the client's side."""
 
     def add_done_callback(self, callback: Callable[[Any], None]) -> None:
-        """Ignore the callback, which only protects the status from grpcio's failed writes."""
+        """Ignore the callback. The client registers it only because a failed write in grpcio can
+        overwrite the call's status, which cannot happen in a simulated call.
+        """
         del callback
 
     def heard(self, data: Any) -> None:

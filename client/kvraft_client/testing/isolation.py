@@ -12,7 +12,10 @@ from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 
 def _in_test(config: ClientConfig) -> Credential:
-    """Keep a credential only if it is meant for an in-memory store, which has its own users."""
+    """Return the credential that a redirected client uses during a test. The client keeps its
+    credential only if it was configured for an in-memory store, because such a store does not know
+    a real cluster's users.
+    """
     return config.credential if config.endpoints[0].startswith(MEMORY) else ANONYMOUS
 
 
