@@ -105,7 +105,7 @@ class Settings(Mapping[str, str]):
     `fallback` values, or raise `Unavailable` if you did not pass `fallback`.
 
     While access control is on, the client's user needs the right `read` on the prefix. Without that
-    right, reads behave as during an outage, but raise `AccessDenied` instead of `Unavailable`.
+    right, a read that would raise `Unavailable` during an outage raises `AccessDenied` instead.
     """
 
     _copy: "_Copy"
