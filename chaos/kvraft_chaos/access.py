@@ -47,7 +47,10 @@ class Access:
         return channel
 
     def logged_in(self, endpoints: Sequence[str]) -> "Access":
-        """Return a factory whose credential is a token, which single channels can send too."""
+        """Log in, and return a client factory that uses the resulting token as its credential.
+
+        Unlike a password, a token can also be sent on a plain gRPC channel to one node.
+        """
         with self.client(endpoints) as client:
             token = client.access.token() or ""
         kept = {name: value for name, value in self.given.items() if name not in VARIABLES}
@@ -55,7 +58,7 @@ class Access:
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """The metadata for the calls on a channel."""
+        """The gRPC metadata that authenticates a plain channel's calls with the token, if any."""
         token = self.given.get("token")
         return (("authorization", f"Bearer {token}"),) if token else ()
 

@@ -113,7 +113,7 @@ class CallProxy(grpc.GenericRpcHandler):
 
 
 def _options_of(context: Any) -> dict[str, Any]:
-    """Return the deadline and the token of a client's call, for the forwarded call."""
+    """Return the timeout and authorization header of a client's call, to use when forwarding it."""
     token = [each for each in context.invocation_metadata() if each[0] == "authorization"]
     return {"timeout": context.time_remaining(), "metadata": tuple(map(tuple, token))}
 

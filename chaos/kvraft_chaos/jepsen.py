@@ -186,8 +186,8 @@ def _unwrap(events: Sequence[_Event]) -> None:
 def _complete(events: Sequence[_Event]) -> None:
     """Fill in the fields that Jepsen records in only one event of an operation.
 
-    The key is copied from the invocation to the completion. A write's value is copied the other
-    way.
+    A missing key is copied from the invocation to the completion. A write's missing value is copied
+    from the completion to the invocation.
     """
     invocations: dict[int, _Event] = {}
     for event in events:

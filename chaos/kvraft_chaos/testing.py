@@ -519,8 +519,8 @@ class LocalCluster:
         """Create a `Client` for all nodes. The client is closed when the cluster stops.
 
         Args:
-            **options: Keyword arguments for `Client`. Without a credential among them, the client
-                has the token from `enable_access`, or none.
+            **options: Keyword arguments for `Client`. If they include no credential, the client
+                uses the token that `enable_access` created, if that method has been called.
         """
         if options.keys().isdisjoint(VARIABLES):
             options["token"] = self._nodes.access.given.get("token", "")

@@ -443,7 +443,7 @@ def _bank_judged(calls: Sequence[TimedCall], opening: Mapping[str, int]) -> Find
 
 
 def _opening(call: TimedCall) -> dict[str, int] | None:
-    """Return the opening balances if the call opens the accounts, otherwise None."""
+    """Return the initial balances if this call creates the bank's accounts, otherwise None."""
     if call.f != "txn":
         return None
     steps = call.argument.get("then", ())

@@ -85,8 +85,9 @@ class _Entry:
     match: "_Entry | None" = None
     observes: bool = False
     twin: int = 0
-    """Identical calls with unknown outcomes are linearized in the order of their invocation. This
-    bit mask identifies the identical call that must precede this call, or is 0 if there is none.
+    """A bit mask that identifies the identical call that must be linearized before this call, or 0
+    if there is none. Identical calls with unknown outcomes are interchangeable, so the search tries
+    them only in the order of their invocation.
     """
     before: "_Entry | None" = field(default=None, repr=False)
     after: "_Entry | None" = field(default=None, repr=False)

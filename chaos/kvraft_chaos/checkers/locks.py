@@ -66,7 +66,8 @@ class Holding:
         """Whether this period of holding the lock overlaps the period `earlier`.
 
         If this period has zero length, the client still held the lock at some moment during its
-        acquire call. It then counts as overlapping if that whole call lies within `earlier`.
+        acquire call. The period then counts as overlapping if that whole call lies within
+        `earlier`.
         """
         lasts = self.until_ns > self.from_ns
         within = self.acquire.sent_ns >= earlier.from_ns

@@ -83,7 +83,10 @@ class Unread(NamedTuple):
 
 
 def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Report each recorded field that the checker ignores, in the operations named in `words`."""
+    """Report each recorded field that the checker ignores.
+
+    Only the operations whose names are in `words` are examined.
+    """
     found: dict[Unread, list[int]] = {}
     for event in events:
         if event.f in words:

@@ -263,8 +263,8 @@ STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
 def placeable(operations: Iterable[Operation]) -> list[Operation]:
     """Speed up the check by removing operations that cannot affect the verdict.
 
-    Only operations with an unknown outcome are removed. Such a read is always removed. Such a `put`
-    or `cas` is removed if its value appears in no result and in no `cas` condition.
+    Only operations with an unknown outcome are removed. Among those, every read is removed, and a
+    `put` or `cas` is removed if its value appears in no result and in no `cas` condition.
 
     No writes are removed if a client could have noticed a write without seeing its value. That is
     possible if the history contains, for example:

@@ -26,8 +26,8 @@ QUESTION = "A payment of 30 timed out. Was the account charged? Should it be sen
 OPENING, PRICE = 100, 30
 NAIVE_TIMEOUT_S = 0.4
 TIMEOUT_S = 0.7
-"""Timeout of the payments whose outcome is queried afterwards. It is short, so that a payment times
-out before a new leader is elected and a retry can succeed.
+"""Timeout of the payments whose outcome is queried afterwards. It is shorter than a leader
+election, so that a payment times out before a retry can succeed at a new leader.
 """
 ARRIVAL_S = 0.05
 """Time that a payment request needs to reach the leader. The write is not yet committed by then."""

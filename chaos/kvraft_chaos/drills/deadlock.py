@@ -28,8 +28,8 @@ WAIT_S = 5.0
 """Timeout for lock acquisitions that are expected to succeed quickly."""
 
 Transfer = Callable[[Output, Client, tuple[str, str], Barrier], int | None]
-"""A function that transfers money between two accounts. It returns how often its lock requests were
-rejected before it succeeded, or None if it gave up.
+"""A function that transfers money between two accounts. It returns the number of times that its
+lock requests were rejected before the transfer succeeded, or None if it gave up.
 """
 
 

@@ -271,7 +271,7 @@ class CardCompany:
         """The number of charges minus refunds, by customer name."""
 
     def charge(self, name: str, line: str) -> None:
-        """Charge a customer's card through the given link, and wait for the response."""
+        """Charge the customer `name` through the proxy named `line`, and wait for the response."""
         self._call(f"charge {name}", line)
 
     def refund(self, name: str) -> None:

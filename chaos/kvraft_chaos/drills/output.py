@@ -151,7 +151,11 @@ class Output:
     def figure(
         self, name: str, *, naive: Figure | None = None, store: Figure | None = None
     ) -> None:
-        """Record a figure of the program without safeguards, the one with kvraft, or both."""
+        """Record a measurement for the drill's summary.
+
+        `naive` is the value for the program without safeguards, and `store` is the value for the
+        program that uses kvraft. Either may be omitted.
+        """
         self.report.figures[name] = (naive, store)
 
     def check_naive(self, held: bool, what: str) -> None:  # noqa: FBT001 - reads as a sentence

@@ -93,13 +93,13 @@ def _sides(environment: Environment) -> Iterator[_Sides]:
 
 
 def naive_may_sell(side: Client, name: str) -> bool:
-    """Whether the store names this side as primary, according to a possibly stale local read."""
+    """Whether this side of the partition is the primary, based on a possibly stale local read."""
     entry = side.get(KEY, consistency="serializable", timeout=TIMEOUT_S)
     return entry is not None and entry.value.decode() == name
 
 
 def store_may_sell(side: Client, name: str) -> bool:
-    """Whether the store names this side as primary, according to a linearizable read.
+    """Whether this side of the partition is the primary, according to a linearizable read.
 
     Returns False if the read fails.
     """

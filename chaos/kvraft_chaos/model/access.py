@@ -1,6 +1,7 @@
-"""The reference model of users, roles, credentials and the access mode.
+"""The reference model of users, roles, credentials and the access control mode.
 
-A `Directory` is immutable, so that checks can keep the rights of any earlier log entry.
+A `Directory` holds all of this state. It is immutable, so that checkers can keep the permissions
+that applied at any earlier log entry.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -20,12 +21,17 @@ BUILT_IN = {
     "viewer": frozenset({Grant(Verb.READ), Grant(Verb.SEE)}),
 }
 ETCD_PREFIX = "etcd:"
-"""Starts the stored name of a role that etcd's API has added under the name of a built-in role."""
+"""The prefix added to the stored name of a role that was created through etcd's API, if a built-in
+role has the same name.
+"""
 FIRST_KEY = b"\0"
 
 
 class Proof(NamedTuple):
-    """A credential. `secret` is the name in a certificate, or a token's or password's digest."""
+    """A user's credential: a certificate name, a token or a password.
+
+    `secret` is the name in the certificate, or the digest of the token or password.
+    """
 
     credential_id: int
     secret: str | bytes
@@ -40,12 +46,12 @@ class Proof(NamedTuple):
 
     @property
     def is_token(self) -> bool:
-        """Whether `AddToken` added the credential."""
+        """Whether the credential is a token, as opposed to a password or a certificate name."""
         return isinstance(self.secret, bytes) and not self.is_password
 
 
 class Person(NamedTuple):
-    """A user."""
+    """A user account, with its roles and credentials."""
 
     user_id: int
     enabled: bool = True
@@ -54,19 +60,21 @@ class Person(NamedTuple):
 
 
 class Occasion(NamedTuple):
-    """What a change of the directory depends on, besides the command."""
+    """The context in which an access control command runs, such as its caller and the time."""
 
     caller: Caller
     unix_ms: int = 0
     version: int = FIRST_VERSION
     outlived: frozenset[int] = frozenset()
-    """The IDs of the tokens whose lifetime has passed in cluster time."""
+    """The IDs of the tokens that have expired according to cluster time (the clock that is
+    replicated through the log), as opposed to the wall clock.
+    """
     logins: Collection[bytes] = ()
-    """The digests that logins use."""
+    """The token digests of the existing logins. A new credential must not reuse any of them."""
 
 
 class Principal(NamedTuple):
-    """A valid caller with the grants of all its roles."""
+    """An authenticated caller, with the permissions of all its user's roles."""
 
     caller: Caller
     user_id: int
@@ -78,9 +86,11 @@ class Principal(NamedTuple):
         return Grant(Verb.ADMIN) in self.grants
 
     def may(self, need: Grant) -> bool:
-        """Whether a whole range is granted. An empty range needs the grant on its start.
+        """Whether the caller has the permission `need` on every key in that permission's range.
 
-        A gap can begin only at the start of the range, or where a grant ends.
+        Several grants may cover the range together. A gap in their coverage can begin only at the
+        start of the range or at the end of a grant, so only those keys are tested. For an empty
+        range, the start key must be covered.
         """
         start, end = max(need.start, FIRST_KEY), need.end
         mine = [each for each in self.grants if each.verb == need.verb]
@@ -90,7 +100,7 @@ class Principal(NamedTuple):
         )
 
     def may_each(self, verb: Verb, names: Iterable[bytes]) -> bool:
-        """Whether a verb is granted on each of some keys or lock names."""
+        """Whether the caller has the permission `verb` (e.g. READ) on all these keys or locks."""
         return all(self.may(Grant.of_key(verb, name)) for name in names)
 
 
@@ -109,7 +119,7 @@ def _require(condition: object, reason: Reason) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Directory:
-    """The users, the roles and the mode."""
+    """The access control state: users, roles, and the mode (off, dry run or on)."""
 
     mode: Mode = Mode.OFF
     users: Mapping[str, Person] = field(default_factory=dict)
@@ -118,7 +128,10 @@ class Directory:
     revision: int = 0
 
     def principal(self, caller: Caller) -> Principal | None:
-        """Return a caller with its rights, or None if the caller is not valid."""
+        """Return the caller together with its permissions.
+
+        Returns None if the user is unknown or disabled, or no longer has the caller's credential.
+        """
         if caller == RECOVERY:
             return Principal(caller, caller.credential, (Grant(Verb.ADMIN),))
         user = self.users.get(caller.user)
@@ -127,7 +140,10 @@ class Directory:
         return None
 
     def identify(self, secret: str | bytes, *, is_common_name: bool = True) -> Caller | None:
-        """Return the caller that a digest or a name in a certificate belongs to."""
+        """Return the user and credential that match a secret, or None if there is no match.
+
+        The secret is the digest of a token or password, or a name from a client certificate.
+        """
         for name, user in self.users.items():
             for proof in user.proofs:
                 if proof.secret == secret and (is_common_name or not proof.is_common_name):
@@ -135,7 +151,10 @@ class Directory:
         return None
 
     def read_refusal(self, caller: Caller, needs: Iterable[Grant]) -> Reason | None:
-        """Return the reason why a read or a watch is refused, or None."""
+        """Return the reason for denying a read or watch, or None if it is allowed.
+
+        `needs` lists the permissions that the read or watch requires.
+        """
         if self.mode != Mode.ON:
             return None
         principal = self.principal(caller)
@@ -154,7 +173,10 @@ class Directory:
     # -- Changes
 
     def without(self, credential_ids: Collection[int]) -> "Directory":
-        """Return the directory without some credentials, at the same revision."""
+        """Return a copy of the access control state without the given credentials.
+
+        The copy keeps the same revision number.
+        """
         users = {
             name: user._replace(
                 proofs=tuple(it for it in user.proofs if it[0] not in credential_ids)
@@ -168,7 +190,10 @@ class Directory:
         return {it.credential_id: it for user in self.users.values() for it in user.proofs}
 
     def changed(self, command: a.RightsCommand, now: Occasion) -> "Directory":
-        """Return the directory after a command, or raise Refusal."""
+        """Return the access control state that results from a command.
+
+        Raises Refusal if the command is rejected.
+        """
         after = self._planned(command, now)
         secrets = [*now.logins, *(proof.secret for proof in after.proofs().values())]
         _require(len(set(secrets)) == len(secrets), Reason.CREDENTIAL_EXISTS)
@@ -188,12 +213,19 @@ class Directory:
         return self if after == self else replace(after, revision=self.revision + 1)
 
     def is_locked(self, unix_ms: int) -> bool:
-        """Whether the mode is ON, and no administrator can be authenticated."""
+        """Whether administrators are locked out: access control is on, but no enabled administrator
+        has an unexpired credential.
+        """
         admins = filter(self._is_admin, self.users.values())
         return self.mode == Mode.ON and not any(_is_usable(user, unix_ms) for user in admins)
 
     def _spent(self, user: Person, now: Occasion) -> list[int]:
-        """Return the IDs of the expired tokens that a user loses for its new credentials."""
+        """Return the IDs of the user's expired tokens that the current command should delete.
+
+        If the command gives the user a new token, the tokens that have expired by both the wall
+        clock and cluster time are deleted. More expired tokens are deleted if the user would
+        otherwise have too many credentials.
+        """
         new = [it for it in user.proofs if it.credential_id >= self.next_id]
         expired = [it for it in user.proofs if it not in new and it.is_expired(now.unix_ms)]
         has_new_token = any(it.is_token for it in new)

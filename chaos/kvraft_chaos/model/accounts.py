@@ -14,10 +14,10 @@ from kvraft_chaos.model.values import Refusal
 
 
 class Accounts(Callers):
-    """Changes the directory, and everything that refers to its users and credentials."""
+    """The reference model's commands that change users, roles, credentials, quotas and logins."""
 
     def change_access(self, command: a.AccessCommand) -> AccessResult:
-        """Change users, roles, the mode or a quota."""
+        """Apply a command that changes users, roles, the access control mode or a quota."""
         position, before = len(self.revisions), self.access
         try:
             if isinstance(command, a.SetQuota):
@@ -60,7 +60,11 @@ class Accounts(Callers):
             self.time_tokens()
 
     def install(self, directory: Directory) -> None:
-        """Replace the directory, and forget whatever refers to removed users and credentials."""
+        """Replace the access control state with `directory`.
+
+        Also delete the logins, token deadlines and lease quotas of the users and credentials that
+        no longer exist.
+        """
         self.access, proofs = directory, directory.proofs()
         self.directories[directory.revision :] = [directory]
         self.logins = {it: of for it, of in self.logins.items() if of.caller.credential in proofs}
@@ -68,7 +72,11 @@ class Accounts(Callers):
         self.lease_quotas = {it: n for it, n in self.lease_quotas.items() if it in directory.users}
 
     def separate_ids(self) -> None:
-        """Skip user and credential IDs if the cluster stems from a backup."""
+        """If the cluster was restored from a backup, advance the user and credential ID counter.
+
+        The size of the jump depends on the cluster ID, so that clusters restored from the same
+        backup are unlikely to assign the same IDs.
+        """
         if self.next_token > limits.REVISION_LEAP:
             ranges = limits.RESTORED_ID_RANGES
             skipped = limits.REVISION_LEAP + self.cluster_id % ranges * ranges
@@ -77,14 +85,20 @@ class Accounts(Callers):
     # -- Expired tokens
 
     def time_tokens(self) -> None:
-        """Start to measure, in cluster time, the lifetime of each token that has no deadline."""
+        """Give each expiring token a deadline in cluster time, unless it already has one.
+
+        The deadline is the current cluster time plus the token's whole lifetime.
+        """
         for token_id, token in self.access.proofs().items():
             if token.expires_unix_ms:
                 lifetime_ms = max(0, token.expires_unix_ms - token.created_unix_ms)
                 self.token_deadlines.setdefault(token_id, self.now_ms + lifetime_ms)
 
     def remove_expired_tokens(self) -> None:
-        """Remove the tokens that have been kept long enough, if the wall clock agrees."""
+        """Remove the expired tokens whose retention period has passed in cluster time.
+
+        A token is removed only if it has also expired according to the wall clock.
+        """
         kept_since = self.now_ms - limits.EXPIRED_TOKEN_MS
         due = sorted((at, it) for it, at in self.token_deadlines.items() if at <= kept_since)
         removed = []
@@ -99,7 +113,7 @@ class Accounts(Callers):
     # -- Logins
 
     def add_login(self, command: a.AddLogin) -> AccessResult:
-        """Add a login for the caller's password."""
+        """Register a login token for a caller that has authenticated with a password."""
         caller = self.caller.caller if self.caller else a.ANONYMOUS
         proof = self.access.proofs().get(caller.credential)
         if proof is None or not proof.is_password:
@@ -118,7 +132,7 @@ class Accounts(Callers):
         return AccessResult(self.access.revision)
 
     def end_login(self, command: a.EndLogin) -> AccessResult:
-        """End one of the logins of the caller's user."""
+        """Remove a login token, provided that it belongs to the calling user."""
         login = self.logins.get(command.digest)
         if login and self.caller and login.caller.user == self.caller.caller.user:
             del self.logins[command.digest]

@@ -1,4 +1,8 @@
-"""The reference model of authorization: denials, owners, and what a caller may learn."""
+"""The reference model of authorization.
+
+It decides which commands are denied, who owns leases, sessions and lock requests, and which parts
+of a result are hidden from the caller.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -21,10 +25,13 @@ from kvraft_chaos.model.values import Refusal
 
 ONLY_OF_NODES = (c.Attach, c.Bootstrap, c.MemberDisk, c.NameCluster, c.SetDefaults)
 OF_NODES = (*ONLY_OF_NODES, c.Configure, c.HashMarker, c.Upgrade)
-"""The commands that need no caller."""
+"""The commands that nodes may propose themselves, without an authenticated caller."""
 
 Claim = Callable[[], object]
-"""Makes the caller the owner of a lease, a session or a lock request."""
+"""A deferred action that makes the caller the owner of a lease, session or lock request.
+
+The action runs only if the whole command is authorized.
+"""
 
 
 def _permit(condition: object) -> None:
@@ -33,13 +40,22 @@ def _permit(condition: object) -> None:
 
 
 class Callers(Etcd):
-    """Decides whether the present caller may run a command. The methods ignore the mode."""
+    """Decides whether the caller of the current command is allowed to run it.
+
+    The methods always check permissions, regardless of whether access control is switched on.
+    """
 
     skipped: set[int]
-    """The leases of the present command that its caller may not renew."""
+    """The IDs of the leases that the current batch renewal must skip, because the caller is not
+    authorized to renew them.
+    """
 
     def authorize(self, wrapped: c.Command) -> list[Claim]:
-        """Raise Refusal if the command is denied. Return the changes of owners that it causes."""
+        """Check the caller's permissions, and raise Refusal if the command is denied.
+
+        Returns actions that make the caller the owner of the leases, sessions and lock requests
+        that the command uses.
+        """
         caller, self.skipped = self.caller, set()
         if not isinstance(wrapped, c.As) and isinstance(wrapped, OF_NODES):
             return []
@@ -60,7 +76,10 @@ class Callers(Etcd):
         return claims
 
     def _use_property(self, caller: Principal, part: object) -> list[Claim]:
-        """Check the leases and lock requests that one part of a command uses."""
+        """Check that the caller may use the leases and lock requests that `part` refers to.
+
+        `part` is a command or one of its nested operations. Returns the ownership changes to apply.
+        """
         claims = self._use_lease(caller, attached_lease(part), attaches=True)
         match part:
             case c.LeaseKeepAlive(lease_id) if self._is_creator(caller, lease_id):
@@ -77,7 +96,11 @@ class Callers(Etcd):
         return claims
 
     def _use_leases(self, caller: Principal, lease_ids: list[int]) -> list[Claim]:
-        """Check each lease as a keepalive would, and note those that are denied or unchecked."""
+        """Authorize a batch of lease renewals, checking each lease as for a single keepalive.
+
+        A lease is added to `skipped` if its renewal is denied, or if checking its keys and locks
+        would exceed the command's work limit.
+        """
         claims, checked = [], 0
         for lease_id in lease_ids:
             size = len(self.keys_of(lease_id)) + sum(
@@ -95,7 +118,11 @@ class Callers(Etcd):
         return self.version >= LIFE_CYCLES_SINCE and lease_id in self.leases_of(caller.user_id)
 
     def _renew_own(self, caller: Principal, lease_id: int) -> None:
-        """Check the rights to the keys and locks of a lease that are not other users'."""
+        """Raise Refusal unless the caller may renew a lease that it owns.
+
+        The caller needs write permission on the lease's keys, and lock permission on its locks.
+        Keys and locks that other users have attached to the lease are exempt.
+        """
         keys = set(self.keys_of(lease_id)) - self.leases[lease_id].guests
         _permit(caller.may_each(Verb.WRITE, keys))
         for place in self.places_of(lease_id):
@@ -137,7 +164,7 @@ class Callers(Etcd):
 
 
 def _is_housekeeping(command: c.Command) -> bool:
-    """Whether a node may send a command in its own name."""
+    """Whether a node may issue this command with its own identity, instead of for a user."""
     match command:
         case c.Resolve(identity):
             return isinstance(identity, c.SessionRequestId)
@@ -150,7 +177,7 @@ def _is_housekeeping(command: c.Command) -> bool:
 
 
 def concealed(result: Result, caller: Principal) -> Result:
-    """Return a result without what the caller may not read."""
+    """Return a command's result without the data that the caller has no permission to read."""
     if isinstance(result, Replayed):
         return replace(result, result=concealed(result.result, caller))
     if not isinstance(result, Resolved):
@@ -174,7 +201,11 @@ def _with_blind_puts(result: Any, caller: Principal, more: dict[str, Any]) -> An
 
 
 def _may_know(result: Any, caller: Principal) -> bool:
-    """Whether a caller may read all entries of a stored result, except those that it can put."""
+    """Whether the caller may see a stored result when it queries a request's outcome.
+
+    The caller needs read permission on every key in the result. For a put whose result contains no
+    previous entry, write permission is enough.
+    """
     if isinstance(result, TxnResult):
         return all(_may_know(each, caller) for each in (result.unmet, *result.results))
     keys = [entry.key for entry in entries_of(result)]

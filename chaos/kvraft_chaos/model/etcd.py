@@ -1,4 +1,4 @@
-"""The reference model of the commands that have the meaning of etcd's requests.
+"""The reference model of the commands that implement etcd's API.
 
 The real store reconstructs the keys and values of a reply from its history. The model instead
 copies them while it runs each operation, as etcd does.
@@ -36,7 +36,7 @@ Selection = EtcdDelete | EtcdRange | Compare
 
 
 def selects(part: Selection, key: bytes) -> bool:
-    """Whether a key belongs to a range in etcd's notation."""
+    """Whether `key` is in the range that an operation selects with etcd's `key` and `range_end`."""
     if not part.range_end:
         return key == part.key
     return part.key <= key and (part.range_end == b"\0" or key < part.range_end)
@@ -48,7 +48,10 @@ def selected(part: Selection, entries: Mapping[bytes, KeyValue]) -> tuple[KeyVal
 
 
 def writes_twice(operation: EtcdOperation) -> bool:
-    """Whether some combination of branches puts a key twice, or both puts and deletes a key."""
+    """Whether a transaction could put a key twice, or both put and delete a key.
+
+    Every combination of the branches of the transaction and its nested transactions is considered.
+    """
     for path in _paths([operation]):
         keys = [each.key for each in path if isinstance(each, EtcdPut)]
         deletes = [each for each in path if isinstance(each, EtcdDelete)]
@@ -58,7 +61,7 @@ def writes_twice(operation: EtcdOperation) -> bool:
 
 
 def _paths(operations: Sequence[EtcdOperation]) -> Iterator[list[EtcdOperation]]:
-    """Yield the operations that run, once for each combination of branches."""
+    """Yield each possible sequence of operations, choosing one branch of every transaction."""
     for position, each in enumerate(operations):
         if isinstance(each, EtcdTxn):
             for branch in (each.success, each.failure):
@@ -132,7 +135,7 @@ class Etcd(Writes):
                 yield EtcdStep(operation, 0, self._revision_so_far(), selected(operation, entries))
 
     def _holds(self, compare: Compare) -> bool:
-        """Evaluate a comparison on the state before the command."""
+        """Evaluate a transaction's comparison against the keys as they were before the command."""
         test, operand = _OPERATORS[compare.operator], compare.operand
         field = "value" if compare.target == Target.VALUE else FIELDS[compare.target]
         entries = selected(compare, self.entries_before)
@@ -159,7 +162,7 @@ class Etcd(Writes):
         return () if old is None else (old,)
 
     def etcd_grant(self, command: EtcdLeaseGrant) -> LeaseResult:
-        """Grant a lease that creates no revision."""
+        """Grant a lease through etcd's API. As in etcd, the store's revision stays the same."""
         ttl_ms, lease_id = command.ttl_ms, command.lease_id
         if not self.limits.ttl_min_ms <= ttl_ms <= ETCD_TTL_MAX_MS:
             raise Refusal(Reason.TTL_OUT_OF_RANGE)

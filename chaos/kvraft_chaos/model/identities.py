@@ -53,7 +53,9 @@ class Identities:
     next_session_id: int = 1
     sessions: dict[int, Session] = field(default_factory=dict)
     keys: dict[tuple[bytes, int], Outcome] = field(default_factory=dict)
-    """The responses by idempotency key and user ID, oldest first. The ID 0 stands for no user."""
+    """The stored responses by (idempotency key, user ID), oldest first. The user ID is 0 for a
+    request without an authenticated user.
+    """
     user_id: int = 0
     """The ID of the user whose command is being applied, or 0."""
     obsolete: list[tuple[int, int]] = field(default_factory=list)
@@ -166,9 +168,11 @@ class Identities:
         return found
 
     def _of_key(self, key: bytes, content: object) -> Outcome | None:
-        """Return the user's own response, or one without a user.
+        """Return the response that is stored under an idempotency key, or None.
 
-        A request without a user also finds the responses of all users, and prefers its own content.
+        An authenticated request finds its own user's response, or else an anonymous request's
+        response. An anonymous request can also find any user's response, and prefers the response
+        to a request with the same content.
         """
         found = self.keys.get((key, self.user_id)) or self.keys.get((key, 0))
         if found or self.user_id:

@@ -94,7 +94,10 @@ class Locks(State):
     def begin_lease(
         self, lease_id: int, ttl_ms: int, *, implicit: bool = False, is_etcd: bool = False
     ) -> None:
-        """Add a lease. Before cluster version 6, the lease of a key's TTL has no owner."""
+        """Add a lease that the calling user owns.
+
+        Before cluster version 6, a lease that is created implicitly for a key's TTL has no owner.
+        """
         owner = 0 if implicit and self.version < LIFE_CYCLES_SINCE else self.user_id
         self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit, is_etcd, owner)
 
@@ -151,7 +154,7 @@ class Locks(State):
         self.check_lease_quota(len(self.leases_of(self.user_id)) + 1)
 
     def check_lease_quota(self, count: int) -> None:
-        """Reject a command that raises the number of the caller's leases to `count`."""
+        """Reject the command if owning `count` leases would exceed the caller's lease quota."""
         if self.caller and count > self.lease_quotas.get(self.caller.caller.user, count):
             raise Refusal(Reason.QUOTA_EXCEEDED)
 
@@ -187,12 +190,16 @@ class Locks(State):
         self.ending_leases, self.ending_places = set(), set()
 
     def cannot_confirm(self, place: Place) -> bool:
-        """Whether access control may keep a holder from confirming its grant."""
+        """Whether the lock was granted, but access control may deny the client's confirmation.
+
+        A client must confirm that it has received a lock. Access control may deny that confirmation
+        if the lock was requested anonymously, or if the client has since lost its permission.
+        """
         is_anonymous = place.user is None and self.access.mode == Mode.ON
         return bool(place.tokens) and (is_anonymous or self.has_lost_right(place))
 
     def has_lost_right(self, place: Place) -> bool:
-        """Whether the credential of a lock request no longer allows its locks."""
+        """Whether the client that made a lock request has lost its permission for those locks."""
         if place.user is None or self.access.mode != Mode.ON:
             return False
         now = self.access.principal(place.user.caller)
@@ -582,7 +589,7 @@ class Locks(State):
         return ReleaseResult(True)
 
     def released(self, command: Release) -> Place | None:
-        """Return the active lock request that a release names, or None."""
+        """Return the active lock request that a release command refers to, or None."""
         if command.key is not None:
             return self.place_of(command.key)
         assert command.fence is not None

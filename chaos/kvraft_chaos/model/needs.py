@@ -1,4 +1,4 @@
-"""The reference model of what a command names: the grants that it needs, and the leases it uses."""
+"""The reference model of the permissions that a command requires, and the leases that it uses."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,10 @@ READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
 
 def parts_of(command: object) -> Iterator[object]:
-    """Yield a command and all that it contains at any depth, in both branches of a transaction."""
+    """Yield a command and all its nested parts, such as operations and conditions.
+
+    Both branches of a transaction are included.
+    """
     yield command
     inner: tuple[object, ...] = ()
     match command:
@@ -40,7 +43,10 @@ def _clauses(condition: Condition | None) -> Iterator[Clause]:
 
 
 def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case for each command
-    """Return the grants that one part of a command needs, without those of its own parts."""
+    """Return the permissions that a command, or one operation or condition within it, requires.
+
+    The permissions that nested operations and conditions require are not included.
+    """
     match part:
         case c.Put():
             return _writing(part.key, b"", reads=part.return_previous or part.keep_lease)
@@ -71,7 +77,7 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
 
 
 def on_range(verb: Verb, key: bytes, range_end: bytes = b"") -> Grant:
-    """Return the grant for a key, or for a range in etcd's notation."""
+    """Return the permission `verb` on one key, or on a range given by etcd's `range_end`."""
     return Grant(verb, key, None if range_end == b"\0" else range_end or key + b"\0")
 
 
@@ -80,6 +86,6 @@ def _writing(key: bytes, range_end: bytes, *, reads: bool) -> list[Grant]:
 
 
 def attached_lease(part: object) -> int | None:
-    """Return the ID of the lease to which a part of a command attaches a key or a lock."""
+    """Return the ID of the lease to which an operation attaches its key or lock, or None."""
     attaches = isinstance(part, c.Put | c.CompareAndSet | c.Update | etcd.EtcdPut | c.Acquire)
     return getattr(part, "lease_id", None) if attaches else None

@@ -1,4 +1,7 @@
-"""The reference model of quotas. It recomputes their usage whenever a command needs it."""
+"""The reference model of quotas, which limit the number and size of the keys under a prefix.
+
+The model recomputes a quota's usage whenever a command needs it.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -13,7 +16,10 @@ Entries = Mapping[bytes, KeyValue]
 
 
 def use_of(prefix: bytes, entries: Entries, end: bytes | None = None) -> tuple[int, int]:
-    """Return the number and size of the keys under a prefix that are below `end`."""
+    """Return the number of keys under a prefix, and the total size of those keys and their values.
+
+    If `end` is given, only the keys that sort before `end` are counted.
+    """
     keys = [key for key in entries if key.startswith(prefix) and (end is None or key < end)]
     return len(keys), sum(len(key + entries[key].value) for key in keys)
 
@@ -24,7 +30,10 @@ class Quotas:
 
     limits: dict[bytes, SetQuota] = field(default_factory=dict)
     uncounted: dict[bytes, bytes] = field(default_factory=dict)
-    """For each new quota, the key from which the sizes of older keys do not count yet."""
+    """Maps the prefix of each new quota to the first key whose size has not been counted yet.
+
+    The keys that existed before the quota are counted gradually, over several log entries.
+    """
 
     def set(self, command: SetQuota, entries: Entries, limits: ApplyLimits) -> None:
         """Set, change or remove a quota."""
@@ -42,7 +51,10 @@ class Quotas:
         self.limits[prefix] = command
 
     def count(self, entries: Entries) -> None:
-        """Measure some of the uncounted keys, at the end of a log entry."""
+        """Count another batch of existing keys towards the usage of new quotas.
+
+        This runs at the end of each log entry.
+        """
         left = QUOTA_COUNTED_KEYS
         for prefix, start in sorted(self.uncounted.items()):
             if left <= 0:
@@ -55,11 +67,14 @@ class Quotas:
             left -= len(keys)
 
     def known_use(self, prefix: bytes, entries: Entries) -> tuple[int, int]:
-        """Return the number of keys under a prefix, and the size of those that are counted."""
+        """Return a quota's known usage: the number of keys, and their size in bytes.
+
+        The size omits the keys that a new quota has not counted yet.
+        """
         return use_of(prefix, entries)[0], use_of(prefix, entries, self.uncounted.get(prefix))[1]
 
     def check(self, before: Entries, after: Entries) -> None:
-        """Reject a change that raises a use above its limit."""
+        """Reject a change that increases a prefix's key count or size beyond its quota."""
         for prefix, quota in self.limits.items():
             uses = self.known_use(prefix, before), use_of(prefix, before), use_of(prefix, after)
             for limit, known, old, new in zip(

@@ -37,15 +37,21 @@ class Lease:
     implicit: bool
     """Whether the lease was created by a write with a TTL. Such a lease is removed with its key."""
     is_etcd: bool = False
-    """Whether the lease was granted through etcd's API, so that it creates no revision itself."""
+    """Whether the lease was granted through etcd's API. Granting or removing such a lease does not
+    by itself advance the store's revision.
+    """
     owner: int = 0
     """The ID of the user that owns the lease, or 0."""
     guests: frozenset[bytes] = frozenset()
-    """The attached keys of other users, which the owner has not written since they came."""
+    """The keys that users other than the lease's owner have attached to the lease. A key leaves
+    this set when the owner writes it.
+    """
 
 
 class Login(NamedTuple):
-    """A token that stands for a password."""
+    """A token that a user obtained by logging in with a password, and sends in place of the
+    password.
+    """
 
     caller: Caller
     expires_unix_ms: int
@@ -64,7 +70,8 @@ class Place:
     tokens: tuple[int, ...] = ()
     """One fencing token for each lock. The tuple is empty while the request waits."""
     user: Principal | None = None
-    """The caller that the request belongs to. Its grants may be out of date."""
+    """The caller that owns the lock request. Its permissions are a copy, which may be out of date.
+    """
 
     @property
     def names(self) -> tuple[bytes, ...]:
@@ -96,18 +103,20 @@ class Ended(NamedTuple):
 
 
 class EtcdStep(NamedTuple):
-    """One operation that a command of etcd's API ran, with everything that a reply can contain."""
+    """One executed operation of an etcd API command, with all the data for its response."""
 
     operation: EtcdOperation
     outcome: int
     revision: int
     """The revision in the header of the operation's response."""
     entries: tuple[KeyValue, ...] = ()
-    """The entries that a range read, a put replaced, or a delete removed."""
+    """The key-value pairs that the operation read (range), overwrote (put) or removed (delete)."""
 
 
 class Audited(NamedTuple):
-    """A command that was denied, or that tried to change users, roles, the mode or quotas."""
+    """An audit record of a command that was denied, or that tried to change users, roles, the
+    access control mode or quotas.
+    """
 
     position: int
     reason: Reason | None
@@ -138,15 +147,15 @@ class State:
     identities: Identities = field(default_factory=Identities)
     access: Directory = field(default_factory=Directory)
     directories: list[Directory] = field(default_factory=lambda: [Directory()])
-    """Every value that `access` has had, by its revision."""
+    """Every version of the access control state, indexed by that state's own revision number."""
     quotas: Quotas = field(default_factory=Quotas)
     lease_quotas: dict[str, int] = field(default_factory=dict)
     logins: dict[bytes, Login] = field(default_factory=dict)
-    """The logins by digest, oldest first."""
+    """The login tokens, keyed by the token's digest, oldest first."""
     token_deadlines: dict[int, int] = field(default_factory=dict)
-    """For each token that expires, the cluster time at which its lifetime has passed."""
+    """Maps the ID of each expiring token to its expiry time, measured in cluster time."""
     removed_users: dict[int, str] = field(default_factory=dict)
-    """The names of the users that had leases when they were removed, by ID."""
+    """Maps user ID to user name, for the deleted users that still owned leases when deleted."""
 
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
@@ -191,7 +200,7 @@ class State:
     # The following fields describe the command that is being applied.
     events: list[tuple[bytes, Record | None, Record | None]] = field(default_factory=list)
     caller: Principal | None = None
-    """The command's caller, if it has a valid one."""
+    """The authenticated caller of the current command, or None if there is none."""
     session_owner: int = 0
     """The user ID to which the command's session must belong, or 0 without a valid caller."""
     entries_before: dict[bytes, KeyValue] = field(default_factory=dict)
@@ -247,7 +256,11 @@ class State:
             self._forget_oldest()
 
     def forget_history(self) -> None:
-        """Compact old revisions if the history exceeds its limits, with a margin of a quarter."""
+        """Compact old revisions if the history exceeds its limits.
+
+        A margin of 25 % makes compaction happen in batches. A history that exceeds its size limit
+        is cut to 75 % of that limit. The limits on age and revision count may be exceeded by 25 %.
+        """
         if self.version < LONG_HISTORY_SINCE:
             self._forget_gradually()
             return
@@ -298,7 +311,11 @@ class State:
 def bytes_of(
     events: Iterable[Event | tuple[bytes, Record | None, Record | None]], version: int
 ) -> int:
-    """Return the size that key changes have in the history. Old versions count new values too."""
+    """Return the number of bytes that these key changes count towards the history's size limit.
+
+    Each change counts its key, its previous value and a fixed overhead. In cluster versions before
+    `LONG_HISTORY_SINCE`, the new value counts too.
+    """
     skipped = int(version >= LONG_HISTORY_SINCE)
     return sum(
         EVENT_BYTES + len(event[0]) + sum(len(each[0]) for each in event[1:3][skipped:] if each)

@@ -70,7 +70,7 @@ class Model(Accounts):
         return results
 
     def restore(self) -> None:
-        """Become the initial state of a new cluster that is restored from a backup of this one."""
+        """Change this state as a backup and a restore into a new cluster would change it."""
         self.cluster_id, self.cluster_name, self.members = 0, "", {}
         self.revision += REVISION_LEAP
         self.next_lease_id += REVISION_LEAP
@@ -87,7 +87,7 @@ class Model(Accounts):
             self.install(replace(access, next_id=access.next_id + REVISION_LEAP, revision=revision))
 
     def admit(self, command: c.Command) -> Result:
-        """Execute a command in the name of its caller, unless access control refuses it."""
+        """Execute a command on behalf of its caller, unless access control denies it."""
         if not isinstance(command, c.As):
             return self.denial(command) or self.answer(command)
         caller, mode = command.caller, self.access.mode
@@ -104,7 +104,11 @@ class Model(Accounts):
         return concealed(result, principal) if principal and mode == Mode.ON else result
 
     def denial(self, command: c.Command) -> Refused | None:
-        """Return the error of a denied command. An allowed command claims what has no owner."""
+        """Return a rejection if access control denies the command, otherwise None.
+
+        If the command is authorized, its caller becomes the owner of any unowned lease, session or
+        lock request that the command uses.
+        """
         mode = self.access.mode
         try:
             for claim in self.authorize(command):
@@ -221,7 +225,10 @@ class Model(Accounts):
     # -- The cluster
 
     def lift_lease_limits(self) -> None:
-        """At the upgrade to version 6, lift the limits on leases that are at their old default."""
+        """Raise each limit on the number of leases to the maximum, if it still has its old default.
+
+        This is done during the upgrade to cluster version 6.
+        """
         if self.limits.leases == 20_000:
             self.limits = replace(self.limits, leases=LEASES_MAX)
         if self.limits.ttl_leases == 200_000:
@@ -256,7 +263,8 @@ class Model(Accounts):
         """Switch to a newer version of the replicated command format, starting with the next log
         entry.
 
-        The upgrade is rejected unless every member that it does not skip is ready.
+        The upgrade is rejected unless every member supports the new version, apart from the members
+        that the command explicitly excludes.
         """
         if command.version > self.next_version:
             for member in self.members.values():
@@ -274,12 +282,12 @@ class Model(Accounts):
         return NameResult(self.cluster_name)
 
     def raise_revision(self, command: c.RaiseRevision) -> RevisionResult:
-        """Skip to a later revision, which has the same keys."""
+        """Advance the store's revision to at least the requested number. No key changes."""
         self.revision += max(0, command.revision - self.revision)
         return RevisionResult(self.revision)
 
     def set_limits(self, command: c.SetLimits) -> LimitsResult:
-        """Change some limits."""
+        """Change the store's limits that the command names, and keep the others."""
         values = {each.name: each.value for each in command.limits}
         limits = self.limits.changed(values, self.version)
         if isinstance(limits, str):
@@ -290,7 +298,10 @@ class Model(Accounts):
         return LimitsResult(limits)
 
     def set_defaults(self, command: c.SetDefaults) -> LimitsResult:
-        """Change the history's default size, and its limit too if that has the default value."""
+        """Set the default for the history's size limit.
+
+        If the limit in effect equals the old default, it changes to the new default too.
+        """
         if self.limits.history_bytes == self.limits.default_history_bytes:
             self.limits = replace(self.limits, history_bytes=command.history_bytes)
         self.limits = replace(self.limits, default_history_bytes=command.history_bytes)

@@ -122,8 +122,9 @@ class Documents:
         self._seen: dict[bytes, Any] = {}
 
     def spend(self, size: int, otherwise: Exception) -> None:
-        """Charge `size` bytes to the command's JSON budget. Raise `otherwise` if too little is
-        left.
+        """Subtract `size` from the number of JSON bytes that the command may still process.
+
+        Raises the exception `otherwise` if fewer than `size` bytes remain.
         """
         if size > self._budget:
             raise otherwise

@@ -26,7 +26,7 @@ def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncCli
 
 
 def pinned(access: Access, endpoints: Sequence[str], number: int) -> AsyncClient:
-    """Create a client that uses only one node, so that it stays there even during a partition."""
+    """Create a client that uses only one node, so that it cannot fail over during a partition."""
     return access.async_client(endpoints[number % len(endpoints)])
 
 
@@ -107,8 +107,9 @@ class Impatient(Performer):
 class PausingHolder(Performer):
     """A correct client that pauses before its first fenced write, until it has lost its lock.
 
-    A planned pause can occur while the client holds no lock. The plan still needs a `pause-client`
-    step, because the runner otherwise puts all clients on one event loop.
+    The client pauses itself because a pause from the fault plan might occur while it holds no lock.
+    The plan still needs a `pause-client` step, because the runner otherwise puts all clients on one
+    event loop.
     """
 
     _has_paused = False

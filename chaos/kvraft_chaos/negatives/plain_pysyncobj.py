@@ -292,7 +292,7 @@ class PlainEngine:
     serving_floor = ServingFloor(is_caught_up=True)
 
     def raise_floor(self, index: int, **_flags: bool) -> None:
-        """Do nothing: a node of plain PySyncObj serves whatever state it has."""
+        """Do nothing, because these nodes serve reads regardless of how stale their state is."""
 
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""
@@ -324,7 +324,7 @@ class PlainEngine:
             self._application.on_following(leader, term, "PySyncObj says so")
 
     def on_durable(self, sequence: int) -> None:
-        """Do nothing: kvraft's own log is not used."""
+        """Ignore the notification that a log write is durable, because kvraft's log is not used."""
 
     def _apply(self, index: int, payload: bytes) -> object:
         return self._application.apply(index, payload) if payload else None

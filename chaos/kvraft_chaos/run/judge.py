@@ -215,8 +215,9 @@ def _compared(took_ms: int | None, limit_ms: int, what: str) -> tuple[str, bool]
 
 
 def _last_unserved(events: Iterable[Event], healed_ns: int, end_ns: int | None) -> Event | None:
-    """Return the last event in which an operation from this period found the cluster
-    unavailable.
+    """Return the last completion event that reports the cluster as unavailable, or None.
+
+    Only the operations that were invoked between `healed_ns` and `end_ns` are considered.
     """
     asked: set[int] = set()
     last: Event | None = None

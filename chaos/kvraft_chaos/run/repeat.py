@@ -13,18 +13,24 @@ from kvraft_chaos.run.directory import RunDirectory, RunError
 from kvraft_chaos.run.request import DEFAULT_NODES
 
 SCRIPT = '#!/bin/sh\nexec kvraft chaos run "$@" --plan "$(dirname "$0")/plan.json" '
-"""The script's text before the options."""
+"""The start of the shell script that repeats a run. The run's options are appended to it."""
 
 
 def save_options(directory: RunDirectory, options: Sequence[str]) -> None:
-    """Save the options of a run on an external cluster that its plan does not contain."""
+    """Write a script that repeats a run on an external cluster.
+
+    `options` are the command-line options that the fault plan does not record.
+    """
     directory.repeat.touch(mode=0o700)
     text = f"{SCRIPT}{shlex.join(options)}\n"
     directory.repeat.write_bytes(text.encode(errors="surrogateescape"))
 
 
 def repeat_command(plan: Plan, directory: RunDirectory, endpoints: str | None) -> str:
-    """Return the whole command. `endpoints` are those of an external cluster."""
+    """Return the full command line that repeats a run.
+
+    `endpoints` are the addresses of an external cluster, or None if the run started its own.
+    """
     options = _saved_options(directory)
     if not options and endpoints is not None:
         options = ["--endpoints", endpoints]
@@ -34,7 +40,11 @@ def repeat_command(plan: Plan, directory: RunDirectory, endpoints: str | None) -
 
 
 def public_command(directory: RunDirectory, command: str) -> str:
-    """Return a command that has the same effect as `command`, but contains no `--on` commands."""
+    """Return a command line that is equivalent to `command`, but is safe to share.
+
+    The values of `--on` options may contain secrets. If the run has such options, the returned
+    command calls the saved script instead of listing them.
+    """
     is_secret = "--on" in _saved_options(directory)
     return shlex.join(["sh", str(directory.repeat)]) if is_secret else command
 

@@ -466,8 +466,9 @@ class Runner:
 
     @contextmanager
     def _clients(self, scripts: list[Script]) -> Iterator[list[Client]]:
-        """Run the workload's clients until the `with` block exits, and make them available for
-        pausing.
+        """Run the workload's clients until the `with` block exits.
+
+        If the plan pauses clients, register them with the cluster so that faults can find them.
         """
         clients = [
             self._client(str(number), number, script) for number, script in enumerate(scripts)

@@ -38,9 +38,7 @@ def found_proxies() -> Iterator[Proxies]:
 
 
 def make_directory(path: Path) -> RunDirectory:
-    """Create the run directory, and point a symbolic link named `latest` next to it at the
-    directory.
-    """
+    """Create the run directory, and make the sibling symbolic link `latest` point to it."""
     if path.exists() and (not path.is_dir() or any(path.iterdir())):
         raise RunError(f"{path} already exists and is not empty: choose another --out")
     path.mkdir(parents=True, exist_ok=True)

@@ -70,7 +70,7 @@ class Pipe:
         self._head().feed(data, self.loop.time())
 
     def end(self) -> None:
-        """Pass the source socket's end of stream on through the toxics."""
+        """Tell the chain of toxics that the source socket has reached the end of its stream."""
         self._head().end()
 
     def add(self, toxic: Toxic) -> None:
@@ -167,8 +167,9 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 class _Side(asyncio.Protocol):
-    """One of the two sockets of a proxied connection. Its data goes through the toxics to the
-    other.
+    """One of the two sockets of a proxied connection.
+
+    The data that it receives passes through the toxics (faults) to the other socket.
     """
 
     def __init__(self, connection: "Connection") -> None:

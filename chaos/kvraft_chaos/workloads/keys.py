@@ -334,7 +334,7 @@ TAKE = 20
 TAKE_MS = 500
 """Maximum time for which a watcher waits for events in one call."""
 REOPEN_SHARE = 0.1
-"""Probability that a watcher closes its watch and resumes from the same revision on a new one."""
+"""Probability that a watcher closes its watch, and opens a new watch at the same revision."""
 CAUGHT_UP_MS = 10_000
 """Timeout for the final watch, which reads the whole history after all faults are healed."""
 

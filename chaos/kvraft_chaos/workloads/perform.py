@@ -366,7 +366,11 @@ def _steps(steps: Sequence[Sequence[Any]]) -> list[Operation]:
 
 
 def txn_json(result: TxnResult) -> dict[str, Any]:
-    """Convert a transaction's result to its history format, leaving out incomplete step results."""
+    """Convert a transaction's result to the JSON format of the history.
+
+    The results of the individual operations are left out if the store has omitted any of their
+    data.
+    """
     said: dict[str, Any] = {"succeeded": result.succeeded, "revision": result.revision}
     if not result.results_omitted and not any(map(_lacks_values, result.results)):
         said["results"] = [_result_json(each) for each in result.results]
