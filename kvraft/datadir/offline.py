@@ -89,9 +89,10 @@ def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) 
 
 
 def outdated(disk: Disk, paths: Sequence[str]) -> list[str]:
-    """Return why each directory lacks its cluster's newest writes, unless one of them is current.
+    """Return why each directory lacks its cluster's newest writes, or [] if any one is up to date.
 
-    Outdated directories do no harm beside a current one, because the newest log is used.
+    Outdated directories do no harm if an up-to-date one is also given, because the newest log is
+    used.
     """
     reasons = {path: _why_outdated(disk, path) for path in paths}
     if any(why is None and _has_joined(disk, path) for path, why in reasons.items()):

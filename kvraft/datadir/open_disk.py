@@ -138,7 +138,10 @@ class OpenDisk:
         self.directory.save_name(name)
 
     def save_floor(self, floor: ServingFloor) -> None:
-        """Durably save the serving floor, before the node acts on it."""
+        """Durably save the serving floor: the log entry to reapply before serving after a restart.
+
+        The floor must be saved before the node acts on it.
+        """
         self.directory.floor.save(floor)
 
     @property
@@ -326,7 +329,7 @@ def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
     """Mark an empty data directory as having lost its data, so that the node copies it from peers.
 
     A marked node does not vote. A node that has begun to bootstrap a cluster is therefore never
-    marked: if all nodes crashed during bootstrap, no voters would be left.
+    marked. Otherwise, if all nodes crashed during bootstrap, no voters would be left.
     """
     identity = directory.identity
     if identity.rejoining:
@@ -406,9 +409,10 @@ def described_mode(state: StateMachine) -> str:
 
 
 def _origin_of(backup: SnapshotFile) -> int:
-    """Return a non-zero fingerprint that records which backup a node was restored from, and how.
+    """Return a non-zero fingerprint of a backup and of the procedure that restores it.
 
-    Releases before 0.5 derive another state from the same backup, and compute another fingerprint.
+    Releases before 0.5 restore a different state from the same backup, so their fingerprint differs
+    too.
     """
     digest = hashlib.blake2b(backup.digest, digest_size=8, person=b"restore 0.5").digest()
     return int.from_bytes(digest) >> 1 | 1

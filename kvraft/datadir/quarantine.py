@@ -89,7 +89,8 @@ def obstacles(
 def is_learner(name: str, heard: Mapping[str, Hello]) -> bool:
     """Return whether a member is a learner, according to all responding members that list it.
 
-    One report of a voter outweighs all others, because they may lack the entry of its promotion.
+    If any of them lists the member as a voter, it counts as a voter, because the others may not
+    have received the log entry that promoted it.
     """
     if name in heard and heard[name].is_learner:
         return True

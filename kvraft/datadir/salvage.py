@@ -145,7 +145,7 @@ def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
 
 
 def members_with_data(disk: Disk, path: str) -> set[str]:
-    """Return the members with a registered disk, according to the intact records of a log."""
+    """Return the members that have registered a disk ID, according to a log's intact records."""
     with closing(DamagedDirectory(disk, path)) as directory:
         records = good_records(disk, directory.wal_path, directory.disk_id)
         tables = [each for each in records if each.kind == MEMBERS]

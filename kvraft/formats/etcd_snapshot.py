@@ -22,7 +22,7 @@ ADVICE: Final = (
     "restore it with `etcdutl snapshot restore`, start etcd on it, and copy the keys with "
     "`kvraft import --from-etcd`"
 )
-"""What every command says about a file of etcd."""
+"""The advice that commands print when they are given an etcd snapshot or database file."""
 
 
 def padding(size: int) -> bytes:

@@ -16,7 +16,7 @@ COMPRESSED = {
 }
 """Compression programs, by the magic bytes of their files."""
 STDIN = Path("/dev/stdin")
-"""Pass this very object to `opened` to read standard input. Windows has no such file."""
+"""Pass this exact object to `opened` to read standard input, also on Windows, which lacks it."""
 
 
 def opened(path: Path) -> TextIO:

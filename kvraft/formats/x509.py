@@ -56,8 +56,9 @@ def certificates_in(pem: bytes) -> Iterator[Certificate]:
 def in_force(authorities: Sequence[Certificate], own: Certificate) -> Sequence[Certificate]:
     """Return the CA certificates whose expiry should cause a warning.
 
-    Expired CAs are normally left out, because they may remain in the file after being replaced.
-    They are included if no valid CA issued the node's certificate but they did, or if all expired.
+    Expired CAs are normally left out, because they may remain in the file after being replaced. An
+    expired CA is included if it issued the node's certificate (`own`) and no valid CA has the same
+    subject. If all CAs have expired, all are included.
     """
     now = datetime.now(UTC)
     valid = [each for each in authorities if each.end > now]

@@ -44,11 +44,11 @@ class Retiring(Protocol):
 
 
 class Admission(Protocol):
-    """Decides which connections give way. A connection is named by its file descriptor."""
+    """Decides which connections to admit or evict. File descriptors identify the connections."""
 
     @property
     def strangers(self) -> int:
-        """The number of connections that would give way to a new one."""
+        """The number of connections without a valid credential, which a new one may evict."""
 
     def admit(
         self, descriptor: int, address: str, evict: Callable[[], None], *, is_full: bool
@@ -58,14 +58,17 @@ class Admission(Protocol):
         """
 
     def is_over_share(self, descriptor: int) -> bool:
-        """Return whether a connection's handshake should wait for those of other connections."""
+        """Return whether the client is one of many without a valid credential at its address.
+
+        The TLS handshake of such a client waits for those of other clients.
+        """
 
     def forget(self, descriptor: int) -> None:
         """Note that an admitted connection is closed."""
 
 
 class _Socket(socket.socket):
-    """An accepted socket that reports when it is closed, whichever protocol it has by then."""
+    """An accepted socket that reports when it is closed, even if its protocol has been replaced."""
 
     __slots__ = ("closed", "is_evicted", "transport")
     closed: Callable[["_Socket"], None]
@@ -116,9 +119,10 @@ class ClientListener:
         `use` names the listener in messages, such as "HTTP". `connect` creates the protocol of a
         connection, which must be `Retiring`. `limit` is the maximum number of open connections,
         including those in the TLS handshake, for which a client has `handshake_s` seconds. `alpn`
-        lists the application protocols in order of preference. A connection whose client
-        certificate is no longer accepted is retired if its protocol `is_reviewed`. Without an
-        `admission`, a full listener refuses every new connection.
+        lists the application protocols in order of preference. If a connection's client certificate
+        is no longer accepted, the connection is closed gracefully, provided that `is_reviewed`
+        returns True for its protocol. Without an `admission`, a full listener refuses every new
+        connection.
         """
         self._use = use
         self._connect = connect
@@ -145,7 +149,7 @@ class ClientListener:
         return len(self._sockets)
 
     def usage(self) -> tuple[int, int]:
-        """Return the number of connections that would not give way to a new one, and the limit."""
+        """Return the number of connections that cannot be evicted, and the connection limit."""
         strangers = 0 if self._admission is None else self._admission.strangers
         return len(self._sockets) - strangers, self._limit
 
@@ -222,7 +226,7 @@ class ClientListener:
         return self._admission is not None and self._admission.is_over_share(sock.fileno())
 
     async def _attach(self, sock: _Socket) -> None:
-        """Give a socket its transport, which sets TCP_NODELAY and closes the socket in the end."""
+        """Create a socket's asyncio transport, which sets TCP_NODELAY and owns the socket."""
         connect = self._connect
         if self._acceptor is not None:
             established, is_over_share = (
@@ -257,7 +261,11 @@ class ClientListener:
             self._verified[sock] = _Verified(transport, authorities, end)
 
     async def _review(self, tls: Certificates) -> None:
-        """Retire a connection if its client certificate expires or a CA is no longer trusted."""
+        """Periodically close connections whose client certificate may no longer be valid.
+
+        A connection is closed gracefully if its certificate has expired, or if any CA that was
+        trusted when it connected is no longer trusted.
+        """
         while True:
             await asyncio.sleep(REVIEW_S)
             now, authorities = time.time(), tls.accepting(self._alpn).authorities

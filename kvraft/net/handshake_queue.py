@@ -11,7 +11,7 @@ OVERLOAD_S: Final = 2.0
 
 
 class HandshakeQueue:
-    """Runs handshake steps, each of which takes about a millisecond, in a class of the scheduler.
+    """Runs TLS handshake steps, of about a millisecond each, at one scheduler priority.
 
     Two rules keep an overloaded node from working only for clients that are about to give up:
     started handshakes precede new ones, and a long queue is served from its newest end.

@@ -45,7 +45,10 @@ class ProtocolSwitch:
             connection.retire()
 
     def _choose(self, start: bytes) -> asyncio.BaseProtocol:
-        """Leave input that is neither protocol to gRPC, as on a port without HTTP."""
+        """Choose HTTP/1.1 or gRPC from the first bytes. Unrecognised input goes to gRPC.
+
+        A port without HTTP treats such input the same way.
+        """
         is_http = start != HTTP2_START and HTTP1_START.fullmatch(start)
         return self._http() if is_http else self._grpc()
 

@@ -1,4 +1,4 @@
-"""Warnings that clients can cause, which therefore need a bounded rate."""
+"""Rate-limited logging for warnings that clients can trigger."""
 
 import logging
 import math
@@ -16,7 +16,10 @@ class ThrottledLog:
         self._logged_at: dict[str, float] = {}
 
     def warn(self, cause: str, text: str) -> None:
-        """Log a warning unless its cause was logged recently. There must be only few causes."""
+        """Log a warning unless one with the same `cause` was logged recently.
+
+        Every cause is remembered permanently, so callers must use a small, fixed set of causes.
+        """
         if (now := time.monotonic()) - self._logged_at.get(cause, -math.inf) >= LOG_S:
             self._logged_at[cause] = now
             logger.warning("%s", text)

@@ -28,7 +28,7 @@ Bytes = bytes | bytearray | memoryview
 
 
 def deliver(protocol: asyncio.BaseProtocol, data: Bytes) -> int:
-    """Pass data to a protocol of either kind in one call, and return the number of bytes taken."""
+    """Pass data to a plain or buffered asyncio protocol, and return the number of bytes it took."""
     if not isinstance(protocol, asyncio.BufferedProtocol):
         cast("asyncio.Protocol", protocol).data_received(bytes(data))
         return len(data)
@@ -51,7 +51,9 @@ class TlsAcceptor:
     handshake_s: float
     """Time allowed for a handshake, excluding the time for which the client waits for the node."""
     queues: tuple[HandshakeQueue, HandshakeQueue]
-    """The waiting handshakes of ordinary clients, and those of strangers over their share."""
+    """Two queues of waiting handshakes: one for ordinary clients, and a lower-priority one for
+    clients from an address that has many connections without a valid credential.
+    """
     failed: Callable[[str, ssl.SSLError], None]
     """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
@@ -95,7 +97,10 @@ class TlsHandshake(asyncio.BufferedProtocol):
         return self._acceptor.buffer[: RECORD_BYTES - self._incoming.pending]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Queue the next step. Reading continues, so that a client that gives up costs nothing."""
+        """Queue the next handshake step for the received data.
+
+        Reading continues meanwhile, so that no work is spent on a client that has disconnected.
+        """
         if self._is_rejected:
             return
         self._incoming.write(self._acceptor.buffer[:nbytes])
@@ -110,7 +115,10 @@ class TlsHandshake(asyncio.BufferedProtocol):
             )
 
     def eof_received(self) -> bool:
-        """Stay open only if the queued input may hold the end of the handshake, and a request."""
+        """Keep the connection open only if its queued input may complete the handshake.
+
+        That input may also contain a request.
+        """
         self._is_at_eof = True
         return self._is_answered and self._timer is None
 
@@ -217,7 +225,10 @@ class TlsTransport(asyncio.Transport, asyncio.BufferedProtocol):
     # -- The socket's protocol
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Read about as much as the protocol takes, so that little is held back if it pauses."""
+        """Return a buffer of about the size that the application protocol accepts.
+
+        Little input then has to be held back if that protocol pauses reading.
+        """
         if isinstance(self._protocol, asyncio.BufferedProtocol):
             wanted = len(memoryview(self._protocol.get_buffer(sizehint)))
             return self._buffer[: max(wanted, RECORD_BYTES)]

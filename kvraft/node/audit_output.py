@@ -1,4 +1,4 @@
-"""Writes the audit log on a thread of its own, so that no state of the file can delay the node."""
+"""Writes the audit log on its own thread, so that a slow or failing file cannot delay the node."""
 
 import json
 import logging
@@ -20,9 +20,13 @@ logger = logging.getLogger("kvraft")
 
 STDERR_NAMES: Final = ("stderr", "-")
 QUEUED_LINES: Final = 10_000
-"""Maximum number of lines that wait for the thread. Frequent events may fill only half of them."""
+"""Maximum number of lines queued for the writer thread. Frequent events, such as refusals and
+logins, may fill only half of the queue.
+"""
 FREQUENT_PER_S: Final = 200
-"""Sustained rate of frequent events. Anybody can cause them, and must not fill a disk that way."""
+"""Maximum sustained rate of frequent events, such as refusals and logins. Any client can cause
+these events, so without a limit it could fill the disk.
+"""
 STALL_S: Final = 5.0
 """A node warns when one write has taken this long."""
 WARN_S: Final = 600.0
@@ -34,7 +38,7 @@ _STDERR: Final = 2
 
 
 class _File:
-    """The output. A file is opened again whenever its path names another file, or none."""
+    """The audit log file, which is reopened if it has been moved or deleted, as in log rotation."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -54,7 +58,7 @@ class _File:
         self._descriptor, self._ends_line = os.open(self._path, _FLAGS, 0o600), True
 
     def write(self, line: bytes) -> None:
-        """Append a line, or raise OSError. A part of a line never runs into the next line."""
+        """Append a line, or raise OSError. A partly written line is never joined to the next."""
         self.follow_path()
         data, written = line if self._ends_line else b"\n" + line, 0
         try:

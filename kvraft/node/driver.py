@@ -52,7 +52,7 @@ def log_event(text: str, *, warning: bool = False) -> None:
 
 
 class MeasuredEngine:
-    """The engine as the network and the disk call it: their work counts as consensus."""
+    """Wraps the Raft engine, to run its network and disk callbacks at consensus priority."""
 
     def __init__(self, engine: RaftEngine, scheduler: Scheduler, transport: PeerTransport) -> None:
         self._engine, run = engine, partial(scheduler.run, Priority.CONSENSUS)
@@ -199,9 +199,10 @@ class Driver:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
     def _freeze_state(self) -> None:
-        """Let collections skip a new state machine, which need not have made the heap grow.
+        """Freeze the heap if the state machine is new, so that garbage collection skips it.
 
-        With 1,000,000 keys, this cut a collection from 33 ms to 6 ms.
+        The usual trigger, heap growth, may not fire when one state replaces another. With 1,000,000
+        keys, freezing cut a collection from 33 ms to 6 ms.
         """
         if (machine := self.replica.machine) is not self._frozen:
             self._frozen = machine

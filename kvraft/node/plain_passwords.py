@@ -10,7 +10,10 @@ logger = logging.getLogger("kvraft")
 
 
 class PlainPasswords:
-    """Logs the first password without TLS. One from another machine also raises a warning."""
+    """Logs a warning the first time that a password arrives without TLS.
+
+    If such a password comes from another machine, the node's status reports a warning too.
+    """
 
     def __init__(self, *, has_tls: bool) -> None:
         self._has_tls, self._is_logged = has_tls, False

@@ -238,7 +238,11 @@ class Server:
         return peer is not None and client is not None and peer.shares_authority(client)
 
     def _note_open_clients(self) -> None:
-        """Log once if anybody on the network may use the store. Containers always listen there."""
+        """Log a warning if anybody on the network can use the store without a credential.
+
+        The warning is logged once and is not part of the node's status, because a node in a
+        container always listens on the network.
+        """
         config = self._config
         if config.client_tls is not None or self._replica.serving.mode is Mode.ON:
             return

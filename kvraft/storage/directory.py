@@ -119,7 +119,10 @@ class DataDirectory:
             self._cluster.replace(name.encode())
 
     def detect_copy(self) -> None:
-        """Record a move if this directory is a copy. Open the log and the snapshots first."""
+        """If this directory is a copy of another, record in the metadata that the node has moved.
+
+        Call this only after the log and the snapshots have been opened.
+        """
         identity = self.identity
         if (identity.cluster_id or identity.rejoining) and self._location.has_changed():
             # A node that has not joined yet needs no confirmation, because it cannot vote anyway.

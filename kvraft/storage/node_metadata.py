@@ -35,7 +35,7 @@ Start = tuple[int, int, int]
 
 
 class Move(StrEnum):
-    """The state of a node that has moved, until the cluster has registered its new disk ID."""
+    """The state of a node on a copied data directory, until its new disk ID is registered."""
 
     NONE = ""
     UNCONFIRMED = "unconfirmed"  # the node runs on a copy, whose source may still exist

@@ -1,4 +1,7 @@
-"""The record of the oldest state that a node may serve. `replica/serving.py` has the rule."""
+"""Stores the serving floor: the oldest state from which a node may serve reads.
+
+`replica/serving.py` decides when the floor is raised and how it is enforced.
+"""
 
 import json
 from typing import Final, NamedTuple
@@ -16,7 +19,7 @@ class ServingFloor(NamedTuple):
     is_caught_up: bool = False
     """Whether the node has ever caught up with its cluster on this data directory."""
     is_closed: bool = False
-    """Whether access control was on after the entry."""
+    """Whether access control was on once the entry at `log_index` had been applied."""
     log_index: int = 0
     term: int = 0
     """The term of the entry."""

@@ -82,7 +82,7 @@ class SnapshotFile:
         return self.disk.read(self.path, offset, size)
 
     def with_meta(self, meta: bytes) -> Iterator[bytes]:
-        """Yield the pieces of a file with the same state and with other metadata."""
+        """Yield the bytes of a copy of this snapshot file that has `meta` as its metadata."""
         encoder = SnapshotEncoder(self.index, self.term, meta)
         yield encoder.header()
         yield from map(encoder.feed, self.blocks())

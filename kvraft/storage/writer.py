@@ -13,7 +13,8 @@ IDLE_MARK_S = 0.05
 """After this much idle time, a marker is appended to the WAL to record that it is fully synced."""
 QUICK_MS = 2.0
 """If the mean write latency is below this, the WAL is written directly on the event loop. Handing
-the write to a thread costs each node four more system calls, and a lone put an eighth of its rate.
+the write to a thread costs each node four more system calls, and lowers the rate of sequential puts
+by an eighth.
 """
 UNKNOWN_MS = 10.0
 """Initial estimate of the write latency, high enough that the first writes use the thread."""

@@ -1,4 +1,4 @@
-"""The grants that each Python integration needs, from the name that the application gives it."""
+"""Derives the grants that each Python integration needs from the route or name that it uses."""
 
 import re
 from urllib.parse import unquote
@@ -18,10 +18,11 @@ _PATTERN = re.compile(r"[{<*]|(?<=/):")
 
 
 def of_middleware(route: str) -> list[Grant]:
-    """Return the middleware's grants for a route such as `POST /orders` or `POST /orders/*`.
+    """Return the grants that the Idempotency-Key middleware needs for a route.
 
-    The path in a record's key is followed by a slash and a hexadecimal hash. The records of
-    `/orders/7` therefore lie among those of `/orders`, and no grant can separate them.
+    A route looks like `POST /orders` or `POST /orders/*`. The middleware stores each request's
+    record under a key in which the path is followed by a slash and a hexadecimal hash. The keys for
+    `/orders/7` therefore lie within the key range for `/orders`, and no grant can separate them.
     """
     found = _ROUTE.fullmatch(route)
     if found is None or re.search("[?#]", route):

@@ -93,7 +93,7 @@ def check(
 def dry_run(settings: Settings) -> None:
     """Allow every request, but record those that access control would refuse.
 
-    `kvraft access refused` lists them. On a closed cluster, this command opens the cluster again.
+    `kvraft access refused` lists them. If access control is on, this command stops enforcing it.
     """
     _switch(settings, "dry-run", "dry run: every request is allowed; see `kvraft access refused`")
 
@@ -151,7 +151,10 @@ def _switch(settings: Settings, mode: Mode, done: str) -> None:
 
 
 def _refusals(settings: Settings) -> Refusals:
-    """Ask the endpoints, and then the remaining members at their advertised addresses."""
+    """Collect the refused requests from the endpoints, and then from the remaining members.
+
+    The remaining members are contacted at their advertised addresses.
+    """
     with settings.client() as kv:
         found = kv.access.refusals()
         members = kv.members(consistency="serializable") if found.unanswered else []

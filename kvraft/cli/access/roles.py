@@ -164,7 +164,7 @@ def remove_role(settings: Settings, name: Name) -> None:
 
 
 def grant_json(given: Grant) -> dict[str, Any]:
-    """Return a grant's text form, its verb, and its range, whose `end` is null without a bound."""
+    """Return a grant as JSON: its text form, verb and range. `end` is null if it is unbounded."""
     fields: dict[str, Any] = {"text": str(given), "verb": given.verb}
     if given.verb in RANGED_VERBS:
         fields |= bytes_json("start", given.start)
@@ -178,7 +178,11 @@ def role_json(role: Role) -> dict[str, Any]:
 
 
 def _gathered(*given: list[str] | None) -> list[Grant]:
-    """Return the grants for a command's arguments and options, given in their declared order."""
+    """Return the distinct grants that a command's GRANT arguments and integration options name.
+
+    `given` holds the GRANT arguments, followed by the values of each option, in the same order as
+    `expansions` below.
+    """
     from kvraft.cli.access import integrations  # noqa: PLC0415 - loads gRPC
 
     expansions: tuple[Callable[[str], list[Grant]], ...] = (
@@ -198,6 +202,6 @@ def _gathered(*given: list[str] | None) -> list[Grant]:
 
 
 def _print_change(settings: Settings, start: str, done: str, grants: list[Grant]) -> None:
-    """Repeat the grants in their normal form, which shows whether a target is a prefix."""
+    """Print the changed grants in normalised form, which shows whether a target is a prefix."""
     answer = {"done": done, "grants": [grant_json(each) for each in grants]}
     print_done(settings, f"{start}: {', '.join(map(str, grants))}", answer)

@@ -117,7 +117,7 @@ def revoke_token(
 
 
 def warn_of(change: AccessChange | UserRemoval) -> None:
-    """Print the warning that the last permanent administrator credential is gone, if it is."""
+    """Print a warning if the change removed the last administrator credential without an expiry."""
     if change.warning:
         tell(f"warning: {change.warning}")
 
@@ -133,7 +133,7 @@ def token_json(token: Token) -> dict[str, Any]:
 
 
 def expiry(at: datetime | None) -> str:
-    """Return the time of an expiry, with the remaining time in its largest unit."""
+    """Format an expiry time together with the time that remains, such as "(in 3d)"."""
     if at is None:
         return "never"
     left_s = (at - datetime.now(UTC)).total_seconds()

@@ -67,8 +67,8 @@ def list_users(
     """List the users with their roles and credentials; `-o json` prints {"users": [...]}.
 
     A certificate name matches a certificate's URI, DNS name or common name, unless it is marked
-    "common name only". The roles that etcd's API has added as viewer, operator or admin have the
-    prefix "etcd:"; without the prefix, these names are the built-in roles.
+    "common name only". A role named viewer, operator or admin that was created through etcd's API
+    is shown with the prefix "etcd:", to distinguish it from the built-in role of that name.
     """
     with settings.client() as kv:
         found = [each for each in kv.access.users() if name in (None, each.name)]
@@ -138,7 +138,7 @@ def enable(settings: Settings, name: Name) -> None:
 
 @app.client_command("remove", "kvraft user remove billing")
 def remove_user(settings: Settings, name: Name) -> None:
-    """Remove a user with its credentials, and name its leases, which expire after their TTL."""
+    """Remove a user and its credentials. Lists the user's leases, which expire after their TTL."""
     with settings.client() as kv:
         removal = kv.access.remove_user(name)
     count, ids = removal.lease_count, removal.lease_ids

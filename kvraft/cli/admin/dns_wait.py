@@ -24,7 +24,7 @@ POLL_S = 0.5
 def bootstrap_after_dns(
     kv: "Client", statuses: Sequence[NodeStatus], without: Sequence[str], *, timeout: float | None
 ) -> None:
-    """Bootstrap the cluster, and retry after a refusal while a host name does not resolve."""
+    """Bootstrap the cluster. If that is refused while a host name does not resolve, retry."""
     end, told = time.monotonic() + WAIT_S, set[str]()
     before = _obstacles(statuses, without)
     while True:

@@ -233,7 +233,7 @@ def _remembers_removals(settings: Settings, kv: "Client") -> bool:
 
 
 def _responding(settings: Settings, kv: "Client") -> list[NodeStatus]:
-    """Return the statuses of the nodes that respond. Fail if there is none to decide by."""
+    """Return the statuses of the nodes that respond. Fail if no node responds."""
     nodes = [node for node in settings.statuses(kv) if node.error is None]
     if not nodes:
         raise failure(
@@ -256,9 +256,10 @@ def _replace_in_steps(
     wait: float,
     force: bool,
 ) -> Members:
-    """Replace a member, in an order that no interruption turns into a weaker cluster.
+    """Replace a member step by step, so that an interruption never reduces fault tolerance.
 
-    The leader promotes a learner without this command, so an unreachable member is removed first.
+    An unreachable member is removed first, because the leader would promote the new learner even if
+    this command were interrupted.
     """
     ((name, address),) = new.items()
     down = _unreachable(settings, kv)
@@ -277,7 +278,10 @@ def _replace_in_steps(
 
 
 def _unreachable(settings: Settings, kv: "Client") -> set[str]:
-    """Return the members with which the best informed node is not in contact."""
+    """Return the members that one responding node cannot reach.
+
+    That node is preferably one with a quorum, and among those the leader.
+    """
     best = max(_responding(settings, kv), key=lambda it: (it.quorum_reachable, it.role == "leader"))
     return {
         peer.name

@@ -25,8 +25,8 @@ from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 app = Commands()
 
 HASH_TIMEOUT_S = 1_200.0
-"""Each attempt gets half of this time, which is the most that a node allows. The node responds
-as soon as no member is hashing.
+"""Timeout for comparing state hashes. Each attempt gets half of this time, which is the longest
+wait that a node allows. The node responds as soon as no member is hashing.
 """
 
 
@@ -68,7 +68,10 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 
 
 def _hash_timeout_s(nodes: Sequence[NodeStatus]) -> float | None:
-    """Return a long timeout, unless the client would spend it on waiting for a quorum."""
+    """Return the long timeout for hashing, or None if no node has a quorum.
+
+    Without a quorum, the client would spend the whole timeout waiting for one.
+    """
     return HASH_TIMEOUT_S if any(node.quorum_reachable for node in nodes) else None
 
 
@@ -281,7 +284,10 @@ def upgrade(
 
 
 def _upgrade_problems(nodes: Sequence[NodeStatus]) -> list[str]:
-    """Describe each member that does not respond, or does not run the newest release in sight."""
+    """Describe each member that does not respond, or runs an older release than the newest known.
+
+    The newest known release is the highest among the members and this command.
+    """
     informed = members_told(nodes)
     if informed is None:
         return ["no node lists the members, so the nodes are outdated or belong to no cluster"]

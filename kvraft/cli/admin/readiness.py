@@ -90,9 +90,10 @@ def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
 
 
 def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
-    """Let a cluster start whose directory was copied as a whole.
+    """Let the nodes vote again if the whole cluster directory is a copy of another one.
 
-    The copy cannot mix with its source, because both use the same ports on the loopback interface.
+    Nodes on copied data directories wait for this confirmation. It is safe here: the copy and the
+    original use the same loopback ports, so their nodes cannot form one cluster.
     """
     code = Code.MOVE_UNCONFIRMED.name
     if all(any(each.code == code for each in answer.warnings) for answer in answers.values()):

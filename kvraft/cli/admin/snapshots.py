@@ -28,7 +28,7 @@ CUT_OFF = (
     "acknowledged writes; if a running node has applied them, back up that node instead"
 )
 USUAL_BYTES = 512 << 20
-"""The store size for which the client's default time limit of a backup suffices."""
+"""The largest store size for which the client's default backup timeout is long enough."""
 
 app = Commands(name="snapshot", help="Save and check backups.")
 

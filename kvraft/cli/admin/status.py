@@ -171,7 +171,11 @@ def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
 
 
 def _problems_of(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Sequence[str]:
-    """Return a node's warnings, without the advice to bootstrap beside an existing cluster."""
+    """Return a node's warnings.
+
+    If the node is empty and the other nodes form a cluster that does not list it, return a warning
+    that says so, instead of the node's own advice to bootstrap.
+    """
     member = members_told(each for each in nodes if each.cluster_id)
     is_empty = any(each.code == Code.DIRECTORY_EMPTY.name for each in node.warnings)
     if member is None or not is_empty or node.name in (*member.voters, *member.learners):

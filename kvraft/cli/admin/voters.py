@@ -27,10 +27,11 @@ def voter_problem(
     connect: Callable[[str], "AbstractContextManager[Client]"],
     leaving: str = "",
 ) -> str | None:
-    """Return why a voter other than `leaving` does not fully count yet, or None.
+    """Return why some voter other than `leaving` is not healthy, or None if all of them are.
 
-    `nodes` are the statuses of all members, and `connect` opens a client for one endpoint. The
-    connections matter too, because a member can still dial a restarted peer's old address.
+    A healthy voter responds, has a quorum, has caught up, and is connected to the other voters.
+    Connections are checked because a member may still be dialling a restarted peer's old address.
+    `nodes` are the statuses of all members, and `connect` opens a client for one endpoint.
     """
     informed = members_told(nodes)
     if informed is None:

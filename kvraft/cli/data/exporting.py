@@ -34,8 +34,9 @@ def export(
 ) -> None:
     """Copy keys, leases, roles and users to an empty etcd.
 
-    The command reads one revision, and verifies every key. It names what etcd cannot hold, such as
-    kvraft's locks and guards, and prints the number by which `etcdutl` must raise etcd's revision.
+    The command reads one revision, and verifies every key. It lists the objects that etcd cannot
+    store, such as kvraft's locks and guards, and prints the number by which `etcdutl` must raise
+    etcd's revision.
 
     Stop the programs that write to kvraft first. After an interruption, run the command again. The
     exit status is 2 if etcd has other keys, or if kvraft requires logins and etcd does not.

@@ -181,7 +181,7 @@ class Importer:
 
     @property
     def is_refused(self) -> bool:
-        """Whether keys exist with different values, and the user chose no way to handle them."""
+        """Whether stored values differ, and the user chose neither to overwrite nor to skip."""
         return bool(self.different) and not (self._overwrite or self._skips)
 
     @property
@@ -246,7 +246,7 @@ def _read(file: str) -> Export:
 
 
 def _check_old_limit(kv: "Client", file: str, export: Export) -> None:
-    """Refuse a file whose values fit only once the cluster has been upgraded."""
+    """Refuse a file with a value that exceeds the lower size limit of an old cluster version."""
     most = RequestLimits().of_old_versions().value_bytes
     large = next((key for key, value in export.values.items() if len(value) > most), None)
     if large is not None and is_below_version(kv, LARGE_VALUES_SINCE):

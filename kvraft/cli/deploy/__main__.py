@@ -1,4 +1,4 @@
-"""`kvraft-deploy`, the image's command for the Helm chart and for the closed Compose project."""
+"""`kvraft-deploy`: the deployment steps of the Helm chart and of the secured Compose project."""
 
 import json
 import os

@@ -1,7 +1,8 @@
 """Issues, checks and rotates the nodes' certificates, with the `openssl` program of the image.
 
-Each port has a CA of its own. Its secret holds the signing key and certificate (`ca.pem`), the CA
-that will replace it (`next.pem`), and the certificates that are trusted (`trusted.crt`).
+The client port and the peer port each have their own CA. A CA's secret holds the signing key and
+certificate (`ca.pem`), the CA that will replace it (`next.pem`), and the certificates that are
+trusted (`trusted.crt`).
 """
 
 import os
@@ -36,7 +37,11 @@ def provide(site: Site) -> None:
 
 
 def check(client: Secret, peer: Secret, host: str) -> None:
-    """Refuse certificates with which a client could act as a node, or which `host` cannot use."""
+    """Raise DeployError if the certificates of the client and peer ports are unsafe or unusable.
+
+    For example, the two ports must not share a CA, because a client could then act as a node. The
+    client port's certificate must be valid for `host`.
+    """
     for port, secret in (("client", client), ("peer", peer)):
         if not all(map(secret.get, TLS_FILES)):
             raise DeployError(f"the {port} port's Secret must exist, with {', '.join(TLS_FILES)}")
@@ -155,7 +160,10 @@ def _issue(site: Site, port: str) -> None:
 
 
 def _presented(host: str, port: int) -> bytes | None:
-    """Return the certificate of a listener. Nothing is sent, so the listener is not verified."""
+    """Return the certificate that a TLS listener presents, or None if the connection fails.
+
+    The certificate is not verified, which is safe because no data is sent.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:

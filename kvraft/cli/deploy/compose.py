@@ -1,4 +1,7 @@
-"""The closed cluster of deploy/compose, whose secrets are directories on shared volumes."""
+"""Deployment steps for deploy/compose, a cluster with TLS and access control.
+
+Its secrets are directories on shared volumes.
+"""
 
 import os
 import socket
@@ -52,7 +55,7 @@ class Compose(Site):
             (folder / file).unlink()
 
     def deliver(self) -> None:
-        """All containers see a change of a volume at once."""
+        """Do nothing: all containers see a change to a volume immediately."""
 
     def endpoint(self, number: int) -> str:
         return f"{NODES[number]}:{CLIENT_PORT}"
@@ -69,7 +72,7 @@ class Compose(Site):
         return found
 
     def reload_recovery_token(self) -> None:
-        """The first node's container restarts its node whenever the token's file changes."""
+        """Do nothing: the first node's container restarts the node when the token file changes."""
 
     def before(self) -> None:
         """Create the certificates. On the project's first start, also plan the setup."""

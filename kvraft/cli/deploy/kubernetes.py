@@ -1,7 +1,7 @@
 """The hooks of the Helm chart, which run before and after each install, upgrade and rollback.
 
-The hooks create the credentials and the claim for backups. Those objects are therefore no part of
-the release, and Helm never stores, reverts or deletes them.
+The hooks create the credentials and the volume claim for backups. Those objects are therefore not
+part of the release, and Helm never stores, reverts or deletes them.
 """
 
 import re
@@ -93,7 +93,10 @@ class Kubernetes(Site):
             api.request("POST", "secrets", body)
 
     def deliver(self) -> None:
-        """Touch the pods. The kubelet then updates their volumes now, not a minute later."""
+        """Annotate the pods, so that the kubelet updates their secret volumes immediately.
+
+        Otherwise the update can take a minute.
+        """
         change = {"metadata": {"annotations": {"kvraft/secrets-delivered": str(time.time())}}}
         for name in ("kvraft", "kvraft-admin"):
             for pod in self._api.labelled("pods", f"{NAME_LABEL}={name}"):
@@ -125,7 +128,7 @@ class Kubernetes(Site):
     # -- Hooks
 
     def before(self) -> None:
-        """Refuse unsafe values, create what the pods need, and shrink the cluster if it must."""
+        """Refuse unsafe chart values, create what the pods need, and remove any surplus members."""
         present = self._api.get(SET)
         claims = self._api.labelled("persistentvolumeclaims", f"{NAME_LABEL}=kvraft")
         # Unlike Helm's event, this includes the upgrade after an installation that has failed.
@@ -220,7 +223,11 @@ class Kubernetes(Site):
         return [pod for pod in self._pods() if pod.revision != status["updateRevision"]]
 
     def _replace(self, pod: Pod) -> bool:
-        """Try to stop a pod. A ready pod is evicted, so that a drain stops no second one."""
+        """Try to stop a pod so that Kubernetes recreates it, and return whether that succeeded.
+
+        A ready pod is evicted rather than deleted. The disruption budget then prevents a concurrent
+        node drain from stopping a second pod.
+        """
         path, options = f"pods/{pod.name}", {"preconditions": {"uid": pod.uid}}
         if pod.is_ready:
             kind = {"apiVersion": "policy/v1", "kind": "Eviction"}
@@ -288,7 +295,10 @@ class Kubernetes(Site):
         return sorted((int(name.removeprefix("kvraft-")) for name in found), reverse=True)
 
     def _remove_members(self) -> None:
-        """Remove the members beyond `replicas`. Each pod stops first, so that its clients move."""
+        """Remove the members beyond `replicas`.
+
+        Each pod is stopped before its member is removed, so that its clients switch to other nodes.
+        """
         for number in self._members():
             if number < self._values["replicas"]:
                 break

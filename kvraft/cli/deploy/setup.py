@@ -1,9 +1,10 @@
-"""Bootstraps and closes a cluster once, and rotates the tokens that the setup has created.
+"""Bootstraps a cluster, enables access control, and rotates the tokens that this setup creates.
 
-The secret `setup` lists what remains to be done, so an interrupted setup can be repeated, and a
-finished one does nothing. Its file `bootstrap` permits one bootstrap, and `restore` makes the
-chart's hook pause once for a backup. Its file `recovery` is the first node's recovery token, which
-becomes `retired` until that node has forgotten it.
+The secret `setup` has one file for each remaining step, so an interrupted setup can be repeated,
+and a finished one does nothing. The file `bootstrap` permits one bootstrap. The file `restore`
+makes the chart's hook pause once, so that a backup can be restored. The file `recovery` holds the
+first node's recovery token, with which the setup creates the users. That file is then renamed to
+`retired`, and deleted once the node no longer accepts the token.
 """
 
 import os
@@ -17,14 +18,18 @@ from kvraft_client import Client
 from kvraft_client.errors import InvalidRequest, Unauthenticated
 
 USERS: Final = {"admin": "kvraft-admin", "backup": "kvraft-backup"}
-"""The user whose token each secret holds."""
+"""Maps the name of each token secret to the user that owns the token."""
 ROLES: Final = {"admin": "admin", "backup": "kvraft-backup"}
 LABEL: Final = "kvraft-deploy"
-"""Marks the tokens that a rotation replaces."""
+"""The label of the tokens that the setup creates. A rotation revokes only these tokens."""
 
 
 def plan(site: Site, start: Literal["bootstrap", "restore"] | None = None) -> None:
-    """Record that the cluster needs an administrator if it is secure, and how a new one starts."""
+    """Record the pending setup steps in the secret `setup`.
+
+    `start` says whether a new cluster is bootstrapped or restored from a backup. A secure cluster
+    also gets a recovery token, with which `finish` creates the administrator.
+    """
     steps: dict[str, str] = {start: "once"} if start else {}
     if site.is_secure:
         steps["recovery"] = site.read("setup").get("recovery") or new_token()
@@ -68,7 +73,10 @@ def rotate_token(site: Site, name: str) -> None:
 
 
 def _revoke_others(kv: Client, name: str, kept: int) -> None:
-    """Revoke the earlier tokens of the secret `name`, which a restore can also have revived."""
+    """Revoke the tokens that were issued for the secret `name`, except the one with the ID `kept`.
+
+    This includes old tokens that became valid again when a backup was restored.
+    """
     (user,) = (each for each in kv.access.users() if each.name == USERS[name])
     for each in user.tokens:
         if each.label == LABEL and each.id != kept:

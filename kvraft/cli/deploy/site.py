@@ -60,7 +60,7 @@ class Site(ABC):
 
     is_secure: bool = True
     issued_ports: Sequence[str] = ("client", "peer")
-    """The ports whose certificates the steps issue. The user provides the others."""
+    """The ports whose certificates are issued automatically. The user supplies any others."""
 
     @abstractmethod
     def read(self, name: str) -> Secret:

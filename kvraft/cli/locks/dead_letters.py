@@ -44,7 +44,7 @@ def list_letters(
 
 @app.client_command("retry", "kvraft dead-letters retry mail order-17")
 def retry(settings: Settings, queue: QueueName, item_id: ItemId) -> None:
-    """Return an item to its queue, with all its attempts."""
+    """Return an item to its queue, and reset its count of attempts."""
     with settings.client() as kv:
         if not _queue(kv, queue).revive(item_id):
             raise _absent(queue, item_id)

@@ -18,7 +18,7 @@ PASSWORD_VARIABLES = ("KVRAFT_PASSWORD", "KVRAFT_PASSWORD_FILE")
 def credential_arguments(
     token_file: str | None, user: str | None, password_file: str | None
 ) -> dict[str, Any]:
-    """Return the keyword arguments for `Client`, which fills in the others from the environment."""
+    """Return the credential arguments for `Client`, which reads unset ones from the environment."""
     options = {"--token-file": token_file, "--user": user, "--password-file": password_file}
     for option, text in options.items():
         if text == "":
@@ -59,7 +59,7 @@ def _from_file(kind: str, name: str) -> dict[str, Any]:
 
 @cache
 def _read_once(kind: str, name: str) -> str:
-    """Read a pipe, whose content a second client of the same command could not read again."""
+    """Read a secret from a pipe and cache it, because a command may create several clients."""
     from kvraft_client.credential import read_secret  # noqa: PLC0415 - slow to import
 
     return read_secret(kind, name)

@@ -26,7 +26,7 @@ INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""
 CREDENTIAL_ADVICE = "set $KVRAFT_TOKEN, or give --token-file or --user"
 _TOKEN = re.compile(r"kvr_[\w-]{32,}")
-"""Matches a token that was given by mistake in place of an argument, and that an error repeats."""
+"""Matches a token in an error message, which may quote a token given as an argument by mistake."""
 
 
 def exit_status(run: Callable[[], Any]) -> int:

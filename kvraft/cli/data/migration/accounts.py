@@ -1,4 +1,4 @@
-"""Copies roles and users through etcd's Auth service. No store gives out passwords."""
+"""Copies roles and users through etcd's Auth service. Neither store reveals passwords."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -15,15 +15,15 @@ from kvraft.core.prefixes import prefix_end
 from kvraft.etcd.permission_pb2 import Permission, UserAddOptions
 
 _ALL = b"\0"
-"""As a key, the first of all keys. As the end of a range, no upper bound."""
+"""etcd's open bound: the lowest key as the start of a range, and no upper bound as its end."""
 _EXISTS = ("etcdserver: role name already exists", "etcdserver: user name already exists")
 
 Right = tuple[int, bytes, bytes | None]
-"""A type of etcd's permissions, with the first key and the exclusive end of its range."""
+"""An etcd permission: its type (read, write or both), first key, and exclusive range end."""
 
 
 class Part(IntEnum):
-    """The kinds of facts, in the order in which they can be created."""
+    """The kinds of `Fact`, in the order in which they must be created."""
 
     ROLE = 1
     PERMISSION = 2
@@ -32,14 +32,17 @@ class Part(IntEnum):
 
 
 class Fact(NamedTuple):
-    """A role, a role's permission, a user, or a role that a user has. The journal stores facts."""
+    """One unit of account data: a role, a role's permission, a user, or a user's role.
+
+    The migration journal records the facts that a migration has created.
+    """
 
     part: int
     role: str = ""
     user: str = ""
     type: int = 0
     key: str = ""
-    """In hexadecimal, as is `range_end`."""
+    """The first key of a permission's range. Both `key` and `range_end` are in hexadecimal."""
     range_end: str = ""
 
 
@@ -50,11 +53,11 @@ class Accounts:
     roles: list[str] = field(default_factory=list)
     users: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
-    """What was not copied, why, and what to do."""
+    """Messages about the roles and users that could not be updated, with reasons and remedies."""
 
 
 def role_facts(role: str, rights: Iterable[Right], prefix: bytes = b"") -> set[Fact]:
-    """Return a role with one permission for each range, limited to the keys with `prefix`."""
+    """Return the facts for a role and its permissions, with each range clipped to `prefix`."""
     types: dict[tuple[bytes, bytes], int] = {}
     for kind, first, after in () if role == ROOT else rights:
         start = max(first, prefix, _ALL)
@@ -73,7 +76,7 @@ def user_facts(user: str, roles: Iterable[str]) -> set[Fact]:
 
 
 def read_accounts(store: Connection, prefix: bytes = b"") -> set[Fact]:
-    """Return a store's roles and users. With a prefix, return only those with rights to it."""
+    """Return a store's roles and users. With `prefix`, only those that may access keys under it."""
 
     def role(name: str) -> set[Fact]:
         found = store.auth("RoleGet", role=name).perm
@@ -94,11 +97,12 @@ def read_accounts(store: Connection, prefix: bytes = b"") -> set[Fact]:
 def copy_accounts(
     wanted: set[Fact], target: Connection, journal: Journal, login: Login | None = None
 ) -> Accounts:
-    """Add the facts that the target lacks, and remove those of earlier runs that are not wanted.
+    """Create the `wanted` roles, users and permissions that the target lacks.
 
-    A role or user that no run has created stays as it is, and no user gets such a role unless its
-    permissions are the wanted ones. Equal names in two stores need not mean the same people.
-    If the user of `login` is added, that user gets the login's password.
+    Those that an earlier migration created and that are no longer wanted are removed. A role or
+    user that no migration created is left unchanged, because equal names in two stores need not
+    mean the same people. Such a role is granted to a user only if it has exactly the wanted
+    permissions. If the user of `login` is created, that user gets the password of `login`.
     """
     present = read_accounts(target)
     own = {Fact(*each) for each in journal.accounts}
@@ -138,7 +142,10 @@ def copy_accounts(
 def _taken(
     wanted: set[Fact], present: set[Fact], foreign: set[Fact], problems: list[str], store: str
 ) -> Iterator[Fact]:
-    """Yield the roles and users that somebody else has created with other rights."""
+    """Yield the wanted roles and users that already exist in the target with other rights.
+
+    Only those that no migration created are considered. Each adds a message to `problems`.
+    """
     differing = {each.role for each in wanted ^ present if each.part == Part.PERMISSION}
     lacking = {each.user for each in wanted - present if each.part == Part.GRANT}
     for fact in sorted(wanted & foreign):

@@ -21,7 +21,7 @@ _LIMITS = RequestLimits()
 
 
 class Demand:
-    """What an import needs of kvraft's limits."""
+    """Measures the writes of an import, to check them against kvraft's limits."""
 
     def __init__(self, comparison: Comparison, guarded: Sequence[bytes]) -> None:
         """`guarded` has the prefixes under which the import may not write."""

@@ -13,7 +13,7 @@ from kvraft.cli.data.migration.options import Choices
 from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, range_of
 
 OWN_PREFIX = b"kvraft/"
-"""kvraft's client and commands keep run records, schedules and leaders under this prefix."""
+"""The prefix under which kvraft's client and CLI store run records, schedules and elections."""
 
 
 class Kind(Enum):
@@ -44,7 +44,7 @@ class Step(NamedTuple):
     kind: Kind
     action: Action
     turn: int = 0
-    """Steps of a later turn must be written in a later transaction."""
+    """Orders the writes: a step with a higher `turn` must be written in a later transaction."""
 
     @property
     def writes(self) -> bool:
@@ -52,7 +52,7 @@ class Step(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes of the write in a transaction, whose comparison repeats the key."""
+        """The step's bytes in a transaction, which holds the key twice: to compare and write."""
         return 2 * len(self.key) + (0 if self.source is None else len(self.source.value))
 
 
@@ -65,13 +65,16 @@ class Comparison:
         self.source, self.target, self.journal, self.choices = source, target, journal, choices
         self.leases = SourceLeases(source.connection)
         self.ambiguous_revision = 0
-        """A client may know the target's revisions up to this one from the source, for other
-        values. An equal key with such a revision is therefore written again.
+        """The highest target revision that a client may also have seen in the source, with
+        different data. A target key last modified at or below this revision is rewritten even if it
+        equals the source's key, so that it gets an unambiguous revision.
         """
         self.reorders_any = choices.overwrite
-        """Whether to move a key within its queue even if no earlier run has recorded the key."""
+        """Whether a key in a lock's queue may be reordered even if no migration wrote it."""
         self.expired = 0
-        """The number of keys that the latest pass left out, because their lease ended."""
+        """The number of source keys that the latest comparison skipped because their lease had
+        ended.
+        """
         listing = range_of(source.prefix)
         listing.keys_only = True
         self.was_empty = all(it.key.startswith(JOURNALS) for it in paged(target.range, listing))
@@ -80,7 +83,7 @@ class Comparison:
             journal.verified = 0  # somebody has deleted the copy, in order to start again
 
     def steps(self, advance: Callable[[], None]) -> Iterator[Step]:
-        """Yield a step for every key, in the order of the turns.
+        """Yield a step for every key, ordered by `Step.turn`.
 
         `advance` is called for each of the source's keys.
         """
@@ -132,10 +135,10 @@ class Comparison:
         return Kind.DIFFERENT, _action(keeps=choices.skip_existing, may_write=may_write)
 
     def _in_order(self, queue: list[Step]) -> Iterator[Step]:
-        """Yield the steps that give the keys of a queue their original order of creation.
+        """Yield the steps that recreate a lock's queue of keys in its original order of creation.
 
-        From the first key that is missing or misplaced, all keys are created in turns of their own.
-        Otherwise a waiter would become a second holder.
+        Starting at the first missing or misplaced key, each key is created in a separate
+        transaction. Otherwise a waiter would become a second holder of the lock.
         """
         newest, turn = self.ambiguous_revision, 0
         for step in queue:
@@ -161,13 +164,19 @@ def _action(*, keeps: bool, may_write: bool) -> Action:
 
 
 def _is_in_queue(entry: Entry) -> bool:
-    """Return whether a key belongs to a lock or an election, whose keys end with their lease ID."""
+    """Return whether a key is in the queue of an etcd lock or election.
+
+    Such a key ends with the ID of its own lease.
+    """
     lease_id = entry.lease
     return bool(lease_id) and entry.key.endswith((b"/%x" % lease_id, b"/%d" % lease_id))
 
 
 def _queues(steps: list[Step]) -> Iterable[list[Step]]:
-    """Group keys by their lock, oldest first. The lock `a` also waits for the keys of `a/b`."""
+    """Group the steps into one queue per lock, each sorted by creation revision.
+
+    Nested locks share a queue, because etcd's lock `a` also waits for the keys of the lock `a/b`.
+    """
     by_lock: dict[bytes, list[Step]] = defaultdict(list)
     for step in steps:
         by_lock[step.key[: step.key.rindex(b"/") + 1]].append(step)

@@ -1,6 +1,6 @@
-"""A small client for etcd's API, which serves for both stores of an import or export.
+"""A small client for etcd's API, used for both the source and the target of a migration.
 
-Every call of a copy may be repeated, so the client retries all calls at all endpoints.
+Every call that a migration makes is safe to repeat, so the client retries any call at any endpoint.
 """
 
 import time
@@ -20,7 +20,7 @@ from kvraft_client.replies import failure_from
 CALL_S = 30.0
 """Default time limit of a call, including retries. It leaves time for a restart of the store."""
 ATTEMPTS = 3
-"""An attempt gets this fraction (1/3) of the time limit, so that a hung node does not use it up."""
+"""Each attempt gets 1/ATTEMPTS of a call's time limit, so that a hung node cannot use all of it."""
 RETRY_S = 0.05
 CONCURRENT_CALLS = 32
 MESSAGE_BYTES = 32 << 20
@@ -94,7 +94,7 @@ class Connection:
         ]
         self._current = 0
         self._token = access.token
-        """None before a login, and empty if the store needs no token."""
+        """The auth token: None before the first login, and empty if the store needs no token."""
         self.cluster_id: int | None = None
         """The ID in the store's first response, which all later responses must repeat."""
 
@@ -116,7 +116,7 @@ class Connection:
         return self._unary("KV/Txn", request, kv_pb2.TxnResponse, metadata)
 
     def compact(self, revision: int) -> None:
-        """Refuse reads and watches below a revision, unless the store does so already."""
+        """Compact the store's history up to a revision, unless it is already compacted that far."""
         try:
             request = kv_pb2.CompactionRequest(revision=revision)
             self._unary("KV/Compact", request, kv_pb2.CompactionResponse)

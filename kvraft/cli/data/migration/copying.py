@@ -32,7 +32,8 @@ class Copier:
     def copy(self) -> None:
         """Write until a pass over both stores finds them equal.
 
-        The target must have the leases. Raises CopyFailed if another client writes to the target.
+        The keys' leases must already exist in the target. Raises CopyFailed if another client
+        writes to the target.
         """
         plan = self._plan
         for _ in range(ROUNDS):
@@ -81,7 +82,11 @@ class Copier:
                         advance()
 
     def _write_batch(self, batch: Sequence[Step]) -> None:
-        """Write some keys. If a comparison fails, the verification finds out why."""
+        """Write a batch of keys.
+
+        A failed transaction is ignored here, because the verification finds the keys that still
+        differ.
+        """
         journal, self._is_writing = self._comparison.journal, True
         moved = [each._replace(source=None) for each in batch if each.action is Action.RECREATE]
         if moved:
@@ -93,7 +98,7 @@ class Copier:
 
 
 def _transaction(batch: Sequence[Step]) -> kv_pb2.TxnRequest:
-    """Build a transaction that applies only if the target's keys are as the comparison saw them."""
+    """Build a transaction that applies only if the target's keys are unchanged since being read."""
     request = kv_pb2.TxnRequest()
     for key, source, target, *_ in batch:
         seen = 0 if target is None else target.mod_revision

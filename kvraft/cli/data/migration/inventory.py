@@ -1,4 +1,4 @@
-"""Sorts what kvraft holds beside keys and leases: what an export copies, and what etcd lacks."""
+"""Lists kvraft's data other than keys and leases, and whether an export can copy it to etcd."""
 
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
@@ -24,7 +24,7 @@ class Inventory:
         self.problems: list[str] = []
         """Why the roles and users cannot be copied, if they cannot."""
         self.losses: dict[str, list[str]] = {}
-        """The names of the things that etcd cannot hold, by kind."""
+        """The names of the objects that etcd cannot store, by kind, such as "locks" or "quotas"."""
         self._lose("locks", (each.name for each in kv.list_locks()))
         self._lose("guards", guarded)
         self._lose("invariants", (each.key for each in kv.invariants()))

@@ -1,7 +1,8 @@
-"""The journal: keys in the target that record what earlier runs have written there.
+"""The migration journal: keys in the target that record what earlier migrations wrote there.
 
-Every transaction of a copy also rewrites the journal, so the journal is exact wherever a run is
-killed. A key is as a run left it if the key's revision is that of such a transaction.
+Every transaction that copies keys also updates the journal, so the journal stays accurate even if
+the command is killed. A target key is an unchanged copy if its modification revision is the
+revision of one of these transactions.
 """
 
 import json
@@ -16,24 +17,24 @@ from kvraft.etcd import kv_pb2
 from kvraft.formats.printable import printable
 
 JOURNALS = b"kvraft/migration/"
-"""The prefix of all journals. They are never copied."""
+"""The key prefix of all migration journals. Keys under this prefix are never copied."""
 OPERATIONS = 127
-"""Maximum keys per transaction. With the journal, that is the limit of etcd's API."""
+"""Maximum keys per transaction. The journal's key brings the total to etcd's limit of 128."""
 RUNS = 4_000
-"""Maximum runs of consecutive revisions, so that the journal fits into a request beside the largest
-value. The keys of older runs then count as changed by somebody else.
+"""Maximum number of revision ranges that the journal stores, so that it fits into one request
+together with the largest value. Keys in older, dropped ranges count as changed by another client.
 """
 _KEYS, _ACCOUNTS = b"/keys", b"/accounts"
 
 Run = tuple[int, int]
-"""The first and the last of some consecutive revisions."""
+"""A range of consecutive revisions, as (first, last)."""
 
 
 class Record(NamedTuple):
-    """The earlier runs with one prefix."""
+    """The journal's record of the earlier migrations of one key prefix."""
 
     source: int
-    """The source's revision in the last run."""
+    """The source revision that the most recent migration copied."""
     verified: int
     runs: list[Run]
 
@@ -43,7 +44,10 @@ class Record(NamedTuple):
 
 
 class Journal:
-    """The record of the copies from one source cluster. Each prefix has its own two keys."""
+    """The record of the migrations from one source cluster.
+
+    Each migrated prefix has two journal keys: one for the copied keys, and one for roles and users.
+    """
 
     def __init__(
         self, source: Source, target: Connection, metadata: Sequence[tuple[str, str]]
@@ -53,15 +57,15 @@ class Journal:
         self._of_source = JOURNALS + b"%x/" % (source.connection.cluster_id or 0)
         self._name = self._of_source + sha256(source.prefix).hexdigest()[:16].encode()
         self.is_allowed = True
-        """False if the user may not use the journal. Keys are then written without it."""
+        """False if the user lacks access to the journal's keys. Writes are then not recorded."""
         self.verified = 0
-        """The source's revision in the last run that was verified, or 0."""
+        """The source revision of the most recent migration that passed verification, or 0."""
         self.accounts: list[Any] = []
         self.other_accounts: list[Any] = []
-        """The roles and users that were copied with other prefixes."""
+        """The roles and users that were copied by migrations of other key prefixes."""
         self._runs: list[Run] = []
         self.records = [Record(0, 0, self._runs)]
-        """The record of this prefix, and then those of the other prefixes."""
+        """The record for the prefix being migrated, followed by the records for other prefixes."""
         self._revision = 0
         """The revision of the journal's key, or 0."""
         try:
@@ -75,19 +79,19 @@ class Journal:
         return bool(self._runs)
 
     def has_written(self, entry: Entry) -> bool:
-        """Return whether a key of the target is as a run left it."""
+        """Return whether a target key was written by a migration and has not changed since."""
         return any(each.has_written(entry) for each in self.records)
 
     def forget(self, record: Record) -> None:
-        """Treat the keys of a record as somebody else's."""
+        """Discard a record, so that the keys it covers count as written by another client."""
         record.runs.clear()
         if record.runs is self._runs:
             self.verified = 0
 
     def write(self, request: kv_pb2.TxnRequest) -> bool:
-        """Apply and record a transaction, unless its comparisons fail. Return False if they do.
+        """Apply a transaction and record it in the journal. Return False if its comparisons fail.
 
-        They also fail if an attempt whose response was lost has been applied.
+        The comparisons also fail if an earlier attempt was applied but its response was lost.
         """
         if self.is_allowed:
             try:
@@ -140,7 +144,11 @@ class Journal:
                 self._load(Entry(key, each.value, 0, each.create_revision, each.mod_revision))
 
     def _value(self) -> bytes:
-        """Encode the journal. The revision of its own key is the last one, and is not included."""
+        """Encode the journal's value.
+
+        The revision of the transaction that writes this value is left out, because readers get it
+        from the modification revision of the journal's key.
+        """
         numbers, before = [], 0
         for first, last in self._runs[-RUNS:]:
             numbers += [first - before, last - first]

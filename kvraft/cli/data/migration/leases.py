@@ -45,7 +45,7 @@ class SourceLeases:
         concurrently(self._look_up, lease_ids)
 
     def has_expired(self, entry: Entry) -> bool:
-        """Return whether the source has deleted the key with its lease since the command began."""
+        """Return whether the key's lease has ended in the source since the command began."""
         if not entry.lease or entry.lease in self.ttls:
             return False
         if entry.lease in self._ended:
@@ -68,10 +68,11 @@ class SourceLeases:
         return ttl_s > 0
 
     def missing_in(self, target: Connection, copied: Container[int]) -> int:
-        """Count the leases that kvraft lacks. Raise CopyFailed if an ID is taken there.
+        """Count the source's leases that kvraft lacks.
 
-        A lease in kvraft counts as a copy from an earlier run if it has the same TTL, and is among
-        `copied`, has no keys, or shares a key with etcd's lease.
+        Raises CopyFailed if kvraft has a different lease with the same ID. A lease in kvraft counts
+        as a copy from an earlier import if it has the same TTL and also meets one of these
+        conditions: its ID is in `copied`, it has no keys, or it shares a key with etcd's lease.
         """
 
         def is_missing(lease_id: int) -> bool:
@@ -124,7 +125,10 @@ class LeaseKeeper:
         concurrently(grant, _renew(self._target, list(ttls)))
 
     def renew_all(self) -> None:
-        """Give the holders a whole TTL to move. Raise CopyFailed if a lease has ended."""
+        """Renew all leases, so that their holders have a full TTL to switch to the target.
+
+        Raises CopyFailed if a lease has expired or was revoked in the target.
+        """
         # Short leases come last, so that the least of their TTL is used up.
         lease_ids = sorted(self._periods, key=self._periods.__getitem__, reverse=True)
         if ended := _renew(self._target, lease_ids):

@@ -1,6 +1,6 @@
-"""Checks that the source is the store from which earlier runs have copied.
+"""Checks that the source is the same store that earlier migrations copied from.
 
-The cluster ID does not prove that, because all etcds with the default settings share one ID.
+The cluster ID does not prove that, because all etcd clusters with default settings share one ID.
 """
 
 from collections.abc import Iterator
@@ -12,11 +12,15 @@ from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, rang
 from kvraft.etcd import kv_pb2
 
 WITNESSES = 32
-"""The number of copies that are looked up in the source's history."""
+"""The number of previously copied keys that are checked against the source's history."""
 
 
 def forget_doubtful_records(source: Source, target: Connection, journal: Journal) -> None:
-    """Drop the records that may be another store's, so that changing their keys needs a flag."""
+    """Discard the journal records that may stem from a different source store.
+
+    The keys that those records cover are then changed only if an option such as --overwrite allows
+    it.
+    """
     for record in journal.records:
         if record.runs and not _is_of_source(record, source, target):
             journal.forget(record)
@@ -42,7 +46,10 @@ def _is_of_source(record: Record, source: Source, target: Connection) -> bool:
 
 
 def _found_at(revision: int, copies: list[Entry], source: Source) -> list[bool]:
-    """Return whether the source had each copy at a revision, or nothing if that is compacted."""
+    """Return, for each copied key, whether the source had the same value and lease at `revision`.
+
+    The list is empty if the source has compacted that revision.
+    """
 
     def is_found(copy: Entry) -> bool:
         request = kv_pb2.RangeRequest(key=copy.key, revision=revision)

@@ -13,14 +13,14 @@ SHOWN = 5
 """Maximum number of keys of one kind that a message lists."""
 SHOWN_BYTES = 100
 REMEMBERED_BYTES = 32 << 20
-"""Maximum memory for the writes of a plan. If they need more, the copy reads the stores again."""
+"""Maximum memory for caching a plan's writes. Above it, copying reads both stores again instead."""
 STEP_BYTES = 500
-"""Memory of a remembered write, without its key and value."""
+"""Estimated memory overhead of one cached write, excluding its key and value."""
 
 
 @dataclass(slots=True)
 class Keys:
-    """A number of keys, of which only the first are remembered."""
+    """Counts keys, and keeps the first `LISTED` of them for reports."""
 
     count: int = 0
     first: list[bytes] = field(default_factory=list)
@@ -42,7 +42,7 @@ class Keys:
 
 
 class Plan:
-    """What a copy would do to the present target. The copy is verified if nothing is left to do."""
+    """The changes needed to make the target match the source. An empty plan verifies a copy."""
 
     def __init__(
         self, comparison: Comparison, label: str, observe: Callable[[Step], None] | None = None
@@ -57,9 +57,11 @@ class Plan:
         self.own = Keys()
         """The keys that the copy writes under `OWN_PREFIX`."""
         self.kept = Keys()
-        """The keys that differ and are kept, although their revisions are ambiguous."""
+        """The differing target keys that are left unchanged, although clients may confuse their
+        revisions with the source's (see `Comparison.ambiguous_revision`).
+        """
         self.copied_keys = 0
-        """The number of the target's keys that are as an earlier run left them."""
+        """The number of target keys that are unchanged since an earlier migration wrote them."""
         self.copied_leases: set[int] = set()
         self.writes: list[Step] | None = []
         """The steps that write, or None if they are too large to remember."""

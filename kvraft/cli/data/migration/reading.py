@@ -113,7 +113,7 @@ class Source:
         self.connection, self.name, self.prefix = connection, connection.name, prefix
         self.revision, self.count = count_of(connection, prefix)
         self._readable = self.revision
-        """A revision that the source has not compacted, and at which the keys are the same."""
+        """The revision to read at: not compacted, and with the same keys as `self.revision`."""
 
     def entries(self) -> Iterator[Entry]:
         seen = 0
@@ -127,7 +127,10 @@ class Source:
             )
 
     def changes(self) -> Changes:
-        """Compare the keys with the source's present keys, which needs no history."""
+        """Count the keys written or deleted in the source since `self.revision`.
+
+        Only the current keys are read, so this works even after a compaction.
+        """
         revision, count = count_of(self.connection, self.prefix)
         if revision == self._readable:
             return Changes(revision, 0, 0)

@@ -72,7 +72,10 @@ def note_leases(comparison: Comparison) -> None:
 
 
 def note_accounts(accounts: Accounts, without_password: Sequence[str], command: str) -> None:
-    """Say what is left to do. `command` is the one that sets a password in the target."""
+    """Print the result of copying roles and users, and the steps that remain for the operator.
+
+    `command` is the shell command that sets a password in the target.
+    """
     if accounts.roles or accounts.users:
         note(f"roles copied: {len(accounts.roles)}; users copied: {len(accounts.users)}")
     if without_password:

@@ -1,4 +1,4 @@
-"""Separates the target's revisions from those that the source's clients remember."""
+"""Raises the target's revision above every source revision that a client may remember."""
 
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -32,8 +32,8 @@ class Separation(NamedTuple):
 def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
     """Raise kvraft's revision, and compact its history if that cannot disturb other programs.
 
-    The leap covers the revisions that etcd issues until the last pass, so that a later pass need
-    not write the unchanged keys again.
+    The new revision exceeds etcd's by `REVISION_LEAP`. That margin covers the revisions that etcd
+    issues until the final import, so that a later import need not rewrite the unchanged keys.
     """
     source, choices = comparison.source, comparison.choices
     revision = source.revision + REVISION_LEAP
@@ -50,7 +50,10 @@ def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
 
 
 def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
-    """Return whether kvraft has any key other than the unchanged copies with this prefix."""
+    """Return whether kvraft has any key that is not an unchanged copy from an earlier import.
+
+    Only copies under the imported prefix count as such. The journal's keys are ignored.
+    """
     try:
         keys, journals = (count_of(comparison.target, each)[1] for each in (b"", JOURNALS))
     except Rejected as error:
@@ -63,7 +66,8 @@ def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
 def bump_for_etcd(comparison: Comparison) -> int | None:
     """Return the amount by which `etcdutl` must raise etcd's revision, or None if it has done so.
 
-    The leap covers the revisions that kvraft issues until its last client has moved.
+    The amount includes a margin for the revisions that kvraft issues until its last client has
+    switched to etcd.
     """
     return None if _has_compacted(comparison) else comparison.source.revision + REVISION_LEAP
 

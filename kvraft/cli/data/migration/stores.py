@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def connected(
     source: Access, target: Access, timeout_s: float | None
 ) -> Iterator[tuple[Connection, Connection, LeaseKeeper]]:
-    """Yield the connections to the source and the target, and a keeper of the target's leases."""
+    """Yield the connections to the source and the target, and a `LeaseKeeper` for the target."""
     with (
         Connection(source, timeout_s) as reading,
         Connection(target, timeout_s) as writing,
