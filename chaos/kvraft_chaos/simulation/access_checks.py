@@ -1,7 +1,8 @@
-"""Checks what nodes allow and refuse against the rights in the reference model.
+"""Checks the requests that nodes allow and refuse against the permissions in the reference model.
 
 `model_watch` already compares the result of each command in the log with the model. These checks
-cover the way to and from the log, and everything that does not go through it.
+cover the rest: that a command enters the log under the right caller, that a denial sent to a client
+is justified, and that reads and streams, which bypass the log, are authorized.
 """
 
 from collections import defaultdict
@@ -31,26 +32,34 @@ class Asking:
     needs: Sequence[Grant]
     moment: int
     current: int
-    """The newest revision of the rights that any node has applied."""
+    """The newest revision of the access control state that any node has applied."""
     local: int
-    """The revision of the rights at the node that serves the request."""
+    """The revision of the access control state at the node that serves the request."""
 
 
 class AccessChecks:
-    """The checks of one run. Create the object after the listener that updates `model`."""
+    """The access control checks of one run. Create this object after the log listener that updates
+    `model`, so that the checks see the updated model.
+    """
 
     def __init__(self, shared: ClusterEnvironment, model: Model) -> None:
         self._model, self._log, self._count = model, shared.applied_log, shared.count
         self._senders: defaultdict[Command, set[Secret]] = defaultdict(set)
         self._denied_at: dict[Command, int] = {}
-        """The last moment at which the log denied a command to a valid caller."""
+        """For each command, the last logical time at which the state machine rejected it with
+        PERMISSION_DENIED.
+        """
         self._secrets: dict[Caller, Secret] = {}
         self._known = 0
-        """The number of the model's directories whose credentials are in `_secrets`."""
+        """How many revisions of the model's access control state have had their credentials added
+        to `_secrets`.
+        """
         self._log.listeners.append(self._on_applied)
 
     def begin(self, secret: Secret, what: object, needs: Sequence[Grant], local: int) -> Asking:
-        """Record that a request arrives at a node whose rights have the revision `local`."""
+        """Record that a request arrives at a node whose access control state is at revision
+        `local`. `needs` lists the permissions that the request requires.
+        """
         return Asking(secret, what, needs, self._log.moment(), self._model.access.revision, local)
 
     # -- Commands
@@ -91,15 +100,19 @@ class AccessChecks:
     # -- Reads and streams
 
     def served(self, asking: Asking, first: int, last: int, kind: str = "forbidden-read") -> None:
-        """Check that the rights allowed a request at some revision from `first` to `last`."""
+        """Check that a served request was permitted at some revision of the access control state
+        from `first` to `last`.
+        """
         states = self._model.directories[first : last + 1]
         if all(_refusal(each, asking) for each in states):
             self._report(kind, asking, f"was served, but the rights {first} to {last} refuse it")
 
     def refused(self, asking: Asking, first: int, reason: Reason) -> None:
-        """Check that the rights refused a request at some revision from `first` on.
+        """Check that a refused request deserved the refusal at some revision of the access control
+        state from `first` on.
 
-        A node that cannot catch up may refuse a client without a credential by its own state.
+        If the client has no credential, the check starts at the node's own revision instead,
+        because a node that cannot catch up may refuse such a client based on its local state.
         """
         states = self._model.directories[first if asking.secret else asking.local :]
         if all(_refusal(each, asking) is not reason for each in states):

@@ -74,7 +74,9 @@ class AccessClients(Clients):
         self._send_burst()
 
     def open_store(self) -> None:
-        """Keep lifting the mode and the quota that would refuse the run's final writes."""
+        """Periodically switch access control off and remove the store-wide quota, because either
+        could reject the run's final writes.
+        """
         model = self.model.model
         if model.access.mode != Mode.OFF:
             self._write(ADMIN, SetAccess(Mode.OFF))
@@ -115,7 +117,9 @@ class AccessClients(Clients):
         return self._secrets[-1]
 
     def _send(self, serve: Callable[[SimulatedNode], None]) -> None:
-        """Send a request to any node. The frontend checks the response, so no client awaits it."""
+        """Send a request to a random node, which handles it by calling `serve`. The client ignores
+        the response, because `AccessFrontend` checks it on the node.
+        """
 
         def arrive(node: SimulatedNode, _deadline: float, respond: Answering[None]) -> None:
             serve(node)
@@ -230,7 +234,9 @@ class AccessCampaign(Campaign):
         self._world.run(QUIET)
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
-        """Wait for the nodes that a fault restarts only after the short quiet phase."""
+        """Wait until all nodes are running, and then run the final checks. The wait is needed
+        because a fault may restart a node only after this workload's short recovery phase.
+        """
         world, give_up_at = self._world, self._world.now + campaign.QUIET
         while world.now < give_up_at and not all(node.process for node in world.nodes.values()):
             world.run(0.1)

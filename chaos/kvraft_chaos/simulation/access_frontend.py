@@ -92,7 +92,9 @@ class AccessFrontend:
     # -- Commands
 
     def write(self, node: SimulatedNode, secret: Secret, command: Command, done: Done) -> None:
-        """Submit a command. The node retries those of etcd's API in a session of its own."""
+        """Submit a command with the credential `secret`, and check that any denial is justified.
+        The node retries a command of etcd's API itself, using one of its own sessions.
+        """
         served, context = self._call(node, secret)
         asking = self._checks.begin(secret, command, (), _rights_at(node))
         self._checks.submitted(secret, command)
@@ -184,7 +186,9 @@ class AccessFrontend:
         first: int,
         run: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
-        """Run a read, which may be refused by the rights from the revision `first` on."""
+        """Start the read `run`. If the node denies it, check that the denial is justified at some
+        revision of the access control state from `first` on.
+        """
 
         async def checked() -> None:
             try:

@@ -11,12 +11,14 @@ from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.chance import Chance
 
 ADMIN = "admin"
-"""The name of the administrator, of its role, and in its certificate."""
+"""The administrator's user name, which is also its role name and its certificate name."""
 USERS = ("ann", "bob", "cy")
 ROLES = ("north", "south", "west")
 MODES = (*(Mode.ON,) * 6, Mode.DRY_RUN, Mode.OFF)
 GRANTED = 0.8
-"""Probability that a new role has a verb on one part of the keys or lock names."""
+"""Probability that a new role gets a given permission (read, write or lock) on a given range of
+keys or lock names.
+"""
 SECRETS = 40
 """Number of different tokens and passwords. It is small, so that some are issued again."""
 
@@ -34,7 +36,9 @@ class AccessCommands:
     roles: Sequence[str] = ROLES
 
     def missing(self) -> AccessCommand | None:
-        """Return a command that adds the administrator, or an absent role or user, or None."""
+        """Return a command that adds a missing role or user, starting with the administrator.
+        Return None if none is missing.
+        """
         access = self.model.access
         if ADMIN not in access.users:
             return a.AddUser(ADMIN, (ADMIN,), (ADMIN,))
@@ -48,7 +52,9 @@ class AccessCommands:
         return self.chance.pick(absent) if absent else None
 
     def change(self) -> AccessCommand:
-        """Return a change. Most of them succeed, and leave the mode ON."""
+        """Return a random change of users, roles, credentials, quotas or the access mode. Most
+        changes succeed, and leave access control on.
+        """
         chance = self.chance
         if chance.happens(0.8) and (absent := self.missing()):
             return absent

@@ -86,7 +86,9 @@ class AppliedEntry:
     """Number of uniquely numbered test writes in the log, up to and including this entry."""
 
     def executed(self) -> Iterator[tuple[int, Command, Result]]:
-        """Yield each command with its position and result, and a renewal's single keepalives."""
+        """Yield (position, command, result) for each command in the entry. After a command that
+        renews several leases, also yield an equivalent keepalive for each lease.
+        """
         for position, (command, result) in enumerate(
             zip(self.entry.commands, self.results, strict=True)
         ):

@@ -78,8 +78,8 @@ class AvailabilityCheck:
     def _healthy_quorum(self) -> Sequence[SimulatedNode]:
         """Return healthy, connected machines that form a quorum, or nothing if there are none.
 
-        A change takes effect as soon as it is in a log. The machines must therefore also form a
-        quorum after each uncommitted change that any of them has.
+        A membership change takes effect as soon as it is in a node's log. The machines must
+        therefore also form a quorum after each uncommitted change in any of their logs.
         """
         cluster = self._cluster
         healthy = [node for node in self._world.machines() if self._is_healthy(node)]

@@ -1,4 +1,6 @@
-"""Fills a simulated cluster with secrets, closes it, and restores it from a backup."""
+"""Fills a simulated cluster with secret data, switches its access control on, and restores it from
+a backup.
+"""
 
 from collections.abc import Sequence
 from contextlib import closing
@@ -44,7 +46,9 @@ DATA_AND_USERS: Final[Sequence[c.Command]] = (
     AddToken(_NAME, token_digest(ADMIN_TOKEN)),
     *(c.Put(SECRET + b"/%d" % number, SECRET * 50) for number in range(4, 24)),
 )
-"""The commands before `access on`. Their entries need several appends."""
+"""The commands that create the data and users before access control is switched on. Replicating
+them takes several AppendEntries messages.
+"""
 _BACKUP_FILE: Final = "/backup"
 
 

@@ -1,11 +1,13 @@
-"""The processor load of simulated nodes, under which the steps of request handlers take time."""
+"""Simulates processor load on nodes, so that the steps of request handlers take time."""
 
 from typing import Final
 
 from kvraft_chaos.simulation.chance import Chance
 
 LONG_WORK_S: Final = 0.004
-"""The duration of expensive work, which uses up the slice of a long response."""
+"""Duration of one expensive step, in seconds. It uses up the time slice that the node's scheduler
+gives to a long response.
+"""
 LAG_S: Final = (0.0005, 0.05)
 """Range of delays between two loop iterations of a busy node. Entries are applied meanwhile."""
 STALL_S: Final = (0.001, 1.0)
@@ -13,7 +15,7 @@ STALL_S: Final = (0.001, 1.0)
 
 
 class Load:
-    """Decides where a node's handlers pause. With the fraction 0, work takes no time."""
+    """Randomly delays a node's request handlers. If `fraction` is 0, work takes no time."""
 
     def __init__(self, chance: Chance, fraction: float = 0.0) -> None:
         self._chance = chance
@@ -22,7 +24,9 @@ class Load:
         self._worked_s = 0.0
 
     def work_clock(self) -> float:
-        """Return the processor time, by which the scheduler of a node ends slices."""
+        """Return the simulated processor time, which a node's scheduler reads to decide when a time
+        slice is over.
+        """
         if self._strikes():
             self._worked_s += LONG_WORK_S
         return self._worked_s
@@ -32,7 +36,7 @@ class Load:
         return self._chance.spread(*LAG_S) if self._strikes() else 0.0
 
     def stall(self) -> float:
-        """Return the seconds until a client has room for a further response."""
+        """Return the seconds for which flow control blocks the next response to a client."""
         return self._chance.spread(*STALL_S) if self._strikes() else 0.0
 
     def _strikes(self) -> bool:

@@ -142,7 +142,9 @@ class Cluster:
         self.erased -= {owner}
 
     def old_machine_of(self, name: str) -> SimulatedNode | None:
-        """Return the old machine that has a member's recorded disk instead of the member."""
+        """If the disk that the log records for a member is in one of the member's former machines,
+        and not in its current machine, return that former machine. Otherwise return None.
+        """
         recorded = self.disks.get(name)
         if recorded in disk_ids(self.world[name].disk):
             return None

@@ -27,8 +27,8 @@ MACHINES: Final = 7
 SUSPENDED_S: Final = 0.1
 """Interval at which a postponed action checks whether faults are still suspended."""
 FREE_BYTES: Final = (3_000, 20 << 20, 20 << 20)
-"""Free space of a learner's full disk. The node soon exits with the smaller amount. With the larger
-amount, it would work for a while as a voter.
+"""Choices for the free bytes on a learner's nearly full disk. With the smaller amount, the node
+soon exits. With the larger amount, it would work for a while as a voter.
 """
 
 
@@ -235,7 +235,9 @@ class MemberNemesis(Nemesis):
         self._promotions.note()
 
     def _remove(self) -> None:
-        """Remove any member. During a replacement, remove only a learner, which may cancel it."""
+        """Request the removal of a random member. While a replacement is in progress, remove only a
+        learner, whose removal may cancel the replacement.
+        """
         name = self._chance.pick((*self._cluster.members, self._anybody()))
         is_replacing = self._cluster.listed.replacements
         if self._is_settled() and not (is_replacing and name in self._cluster.voters):

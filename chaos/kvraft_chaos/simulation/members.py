@@ -101,7 +101,9 @@ class MembersCampaign(Campaign):
         workload: str = MEMBERS,
         horizon: float = LIGHT_HORIZON,
     ) -> None:
-        """Another `workload` never runs the full clients, and injects faults for `horizon`."""
+        """Prepare a run. Most seeds, and all runs with a `workload` other than `members`, send only
+        occasional reads and writes. Such runs inject faults for `horizon` seconds.
+        """
         self._is_light = workload != MEMBERS or bool(seed % WITH_CLIENTS)
         super().__init__(
             seed, MACHINES, switches, plan, workload, horizon=horizon if self._is_light else None
@@ -215,8 +217,9 @@ class MembersCampaign(Campaign):
     def _restore_machine(self, node: SimulatedNode) -> None:
         """Give a member a machine that the cluster accepts.
 
-        A dead member that is not being replaced comes back. If the log records the disk of an old
-        machine, the member returns to that machine. A copy that the leader rejects is erased.
+        Restart a dead member, unless it is being replaced. If the log records the disk of one of
+        the member's former machines, move the member back to that machine. If the member runs on a
+        copied disk that the leader rejects, erase that disk and let the member rejoin.
         """
         world, cluster = self._world, self._cluster
         if all(each.old != node.name for each in cluster.listed.replacements):
@@ -241,9 +244,10 @@ class MembersCampaign(Campaign):
             node.start()
 
     def _needed_source(self, node: SimulatedNode) -> SimulatedNode | None:
-        """Return the source of a rejected copy if there is no leader.
+        """If there is no leader and the voters reject the node's copied disk, return the machine
+        that has the original disk. Otherwise return None.
 
-        The source may have taken part in a disk ID rotation that cannot commit without it.
+        The original may have taken part in a disk ID rotation that cannot commit without it.
         """
         world, recorded = self._world, self._cluster.disks.get(node.name)
         is_rejected = any(node.refused_by(it) is Code.DISK_MISMATCH for it in self._cluster.voters)

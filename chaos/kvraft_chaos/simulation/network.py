@@ -137,12 +137,12 @@ class Link:
 
     @property
     def outbound(self) -> tuple[str, str]:
-        """The source machine and the peer name under which that machine tracks the connection."""
+        """The key of the connection at its source: (source machine, name of the target node)."""
         return self.source, self.target_node
 
     @property
     def inbound(self) -> tuple[str, str]:
-        """The peer name under which the target machine tracks the connection, and that machine."""
+        """The key of the connection at its target: (name of the source node, target machine)."""
         return self.source_node, self.target
 
 

@@ -96,7 +96,9 @@ class Settings:
     tick_delay: float = 0.0
     """Maximum delay between an event and the loop iteration that handles it, in seconds."""
     has_pauses: bool = False
-    """Whether a node's short pauses take time. Otherwise the node continues at once."""
+    """Whether the short delays that a node requests with `wake_in` are simulated. If not, the node
+    is woken at once.
+    """
     tick_jitter: float = 0.0
     """Maximum random delay that is added to the event loop's polling interval, as a fraction of
     that interval.
@@ -107,8 +109,9 @@ class Settings:
     replica: bool = False
     """Whether nodes run the real kvraft state machine instead of the minimal test state machine."""
     heeds_rejoin: bool = False
-    """Whether the lack of `--rejoin` restricts a node's growth, and makes it yield to another
-    cluster. Most runs set that option only after a disk loss.
+    """Whether a node without `--rejoin` behaves as in production: it limits how far its cluster may
+    grow, and gives way to another cluster that lists it as a member. Most runs disable this
+    behaviour, because they set `--rejoin` only after a disk loss.
     """
     segment_bytes: int = 16 << 10
     """Size of a log segment. It is small so that short runs create several segments."""
@@ -414,7 +417,9 @@ class Process:
         self._after(0.0, lambda: network.close(name, peer))
 
     def wake_in(self, seconds: float) -> None:
-        """Request an event loop iteration, after the delay if the run simulates pauses."""
+        """Request an event loop iteration: after `seconds` if `Settings.has_pauses` is set, and
+        otherwise at once.
+        """
         if self._settings.has_pauses:
             self._after(seconds, self.wake)
         else:

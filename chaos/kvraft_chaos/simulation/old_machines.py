@@ -17,7 +17,7 @@ from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.world import World
 
 OLD_MACHINES: Final = 6
-"""Number of old machines after which a run keeps no further machines of removed members."""
+"""Once a run has this many old machines, it stops keeping the machines of removed members."""
 RUNNING: Final = 2
 """Maximum number of old machines that run at the same time."""
 CALM_S: Final = 5.0
@@ -27,12 +27,16 @@ CONFIRM_S: Final = 0.3
 
 
 class OldMachineNemesis(MemberNemesis):
-    """Also moves members by copying their directories, and boots their old machines again."""
+    """Extends `MemberNemesis` with faults that move a member by copying its data directory to a new
+    machine, and later boot the old machine again.
+    """
 
     def __init__(self, world: World, cluster: Cluster, seed: int) -> None:
         super().__init__(world, cluster, seed)
         self._revivable: dict[SimulatedNode, str] = {}
-        """The old machines that may boot again, each with the name of its fault's counter."""
+        """The old machines that may boot again, each with the name of the report counter for such a
+        boot.
+        """
         self._power_cut_at = float("-inf")
 
     def _steps(self) -> dict[Callable[[], None], int]:
@@ -99,7 +103,9 @@ class OldMachineNemesis(MemberNemesis):
         super()._join(name)
 
     def _retire(self, node: SimulatedNode, *, always: bool = False) -> None:
-        """Keep the machine of a former member, whose name is about to get a new machine."""
+        """Keep a removed member's machine as an old machine that may boot again, before a new
+        machine takes over the member's name.
+        """
         has_room = always or len(self._world.old_machines) < OLD_MACHINES
         if has_room and disk_ids(node.disk) and node.name in self._cluster.former_members:
             is_told = node.is_removed

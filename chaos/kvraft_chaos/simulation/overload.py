@@ -56,8 +56,8 @@ class Crowd:
     eager_holders: int
     """Leases that are also renewed as soon as the previous keepalive is answered."""
     watches: int
-    """Watches that each get an event for every put. They share a stream to the leader, and each
-    follower has one more.
+    """Number of watches on one stream to the leader. Each follower serves one additional watch.
+    Every watch gets an event for every put.
     """
 
 
@@ -74,7 +74,9 @@ class Overload:
         self._is_over = False
         self._leases = range(1, crowd.holders + crowd.eager_holders + 1)
         self._unanswered: list[deque[float]] = []
-        """For each steady holder's stream, the times at which its open keepalives were sent."""
+        """For each keepalive stream, the send times of its unanswered keepalives. The streams of
+        `Crowd.eager_holders` are excluded.
+        """
         self._revisions: list[list[int]] = []
         """For each watch, the revisions of its events."""
         self._written_at = 0.0
@@ -149,7 +151,9 @@ class Overload:
             self._report("keepalives-starved", f"a keepalive has waited for {STARVED_S} s")
 
     def _lagging_watches(self) -> int:
-        """Every revision of the run is a put that all watches must see."""
+        """Return the number of watches that lack events. Every revision of the run is a put, so
+        each watch must receive one event per revision.
+        """
         count = self._store("A").machine.revision + 1 - self._start
         return sum(len(each) < count for each in self._revisions)
 

@@ -10,7 +10,7 @@ from kvraft.core.results import KeyValue, Page
 def page_at(
     machine: StateMachine, start: bytes, end: bytes | None, revision: int, **options: Any
 ) -> Page:
-    """Return a page of keys. `options` are those of `PageRead`."""
+    """Return a page of keys as they were at `revision`. `options` are passed to `PageRead`."""
     page = PageRead(start, end, revision, **options)
     while not machine.read_past(page):
         pass

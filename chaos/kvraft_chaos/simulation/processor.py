@@ -15,7 +15,7 @@ class Costs(NamedTuple):
     command_s: float = 0.0
     """The time to apply a command, in addition to the time for its log entry."""
     renewal_s: float = 0.0
-    """The further time for each lease of a command that renews several."""
+    """The additional time per lease for a command that renews several leases."""
     response_s: float = 0.0
     """The time for each message that a handler sends to a client."""
 

@@ -22,11 +22,15 @@ class _Condition(NamedTuple):
     """A value that changes if the condition ends and begins again between two polls."""
     noticed_at: float
     last_index: int | None = None
-    """The end of the longest log at `noticed_at`. Any later entry was created knowingly."""
+    """The last index of the longest log at `noticed_at`, the time by which a leader must have
+    noticed the condition. Any later entry was created by a leader that knew of the condition.
+    """
 
 
 class _Conditions:
-    """Tracks since which log index a condition has held for each node without a break."""
+    """Tracks one condition, such as a full disk, for each node: the log index since which the
+    condition has held without a break.
+    """
 
     def __init__(self) -> None:
         self._of: dict[str, _Condition] = {}
@@ -50,8 +54,8 @@ class _Conditions:
 
 
 class PromotionCheck:
-    """Reports a learner that is promoted with a full disk, or beside the dead member that it
-    replaces.
+    """Reports a violation if a learner is promoted while its disk is full, or while the dead member
+    that it replaces is still a voter.
     """
 
     def __init__(self, cluster: Cluster) -> None:

@@ -19,7 +19,9 @@ from kvraft_chaos.simulation.world import World
 
 
 class ReplacementNemesis(OldMachineNemesis):
-    """Also replaces dead and healthy members, and interferes with these replacements."""
+    """Adds faults that replace dead and healthy members, and that interfere with these
+    replacements.
+    """
 
     def __init__(self, world: World, cluster: Cluster, seed: int) -> None:
         super().__init__(world, cluster, seed)

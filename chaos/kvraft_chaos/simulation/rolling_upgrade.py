@@ -20,7 +20,9 @@ from kvraft_chaos.simulation.world import World
 ETCD_SINCE = version_of(EtcdPut(b"key", b""))
 """The first cluster version with etcd's API."""
 OLD_VERSIONS = range(NEWEST_VERSION - 1, ETCD_SINCE - 2, -1)
-"""The versions from which consecutive seeds upgrade, down to the last one without etcd's API."""
+"""The cluster versions from which a run may upgrade; the seed selects one. The oldest is the last
+version without etcd's API.
+"""
 REPLACING = (1.0, 12.0)
 """Start and end, in seconds, of the phase in which nodes are randomly upgraded and rolled back."""
 PAUSE = 1.5

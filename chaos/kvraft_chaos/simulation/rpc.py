@@ -50,7 +50,9 @@ class Grpc:
         self.report = next(iter(nodes.values())).shared.invariants.report
         self._served: dict[str, ServedNode] = {}
         self.separates_clients = False
-        """Whether the nodes' schedulers alternate between clients, or see only one connection."""
+        """Whether a node's scheduler sees each client as a separate connection, and alternates
+        between them. Otherwise all clients appear to share one connection.
+        """
 
     def dial(self, client: str, address: str, loop: SimulatedLoop) -> "SimulatedChannel":
         """Return a client's channel to the node at `address`, which has the form `name:port`."""
@@ -324,7 +326,9 @@ class SimulatedChannel:
             call.cancel()
 
     def ping(self) -> None:
-        """Fail the calls whose node has gone unnoticed, as gRPC's keepalive pings do."""
+        """Fail the calls whose node has died without closing the connection, as gRPC's keepalive
+        pings do.
+        """
         for call in self._calls():
             call.ping()
 

@@ -32,7 +32,9 @@ from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
 UPGRADE_EVERY = 3
-"""In the `etcd` workload, the multiples of this number are seeds with a rolling upgrade."""
+"""In the `etcd` workload, a run includes a rolling upgrade if its seed is a multiple of this
+number.
+"""
 _CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
     ACCESS: AccessCampaign,
     DAMAGE: DamageCampaign,

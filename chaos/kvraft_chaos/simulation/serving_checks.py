@@ -1,7 +1,8 @@
-"""Sends reads to the real services of a node, and checks them against the rule for local state.
+"""Sends reads to the real services of a node, and checks that the node serves its local state only
+when `replica/serving.py` should allow that.
 
-The checks run on the node, so they also cover responses that are then lost. Nobody switches access
-control off in the runs that use them.
+The checks run on the node, so they also cover responses that are then lost. Runs that use these
+checks never switch access control off.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -34,7 +35,7 @@ INVALID: Final = (
     Credential.of_token(b"a guess"),
     Credential.of_certificate(["nobody"]),
 )
-"""The credentials of strangers."""
+"""The absent or invalid credentials that unauthenticated callers (strangers) send."""
 TIMEOUT: Final = 1.0
 """Timeout of each call at the node, in seconds. A watch stays open for as long."""
 
@@ -55,7 +56,9 @@ class _Call(NamedTuple):
     what: str
     reply: Reply
     follows_refusal: bool
-    """Whether the node had refused a stranger, on its present directory, when the call arrived."""
+    """Whether the node had already refused an unauthenticated caller when this call arrived. Only
+    refusals made with the node's current data directory count.
+    """
 
 
 @dataclass(slots=True)
@@ -63,11 +66,15 @@ class _Directory:
     """What the checks know about a data directory, or about one process that runs on it."""
 
     since: int
-    """The newest revision that any node had applied when it was first used."""
+    """The newest revision that any node had applied when the directory or process was first
+    used.
+    """
     has_served: bool = False
     has_refused: bool = False
     is_excused: bool = False
-    """Whether it was removed from the cluster before the members confirmed the mode."""
+    """Whether the node may serve unauthenticated callers, because it was removed from the cluster
+    before all members confirmed that access control is on.
+    """
 
 
 class ServingChecks:
@@ -80,7 +87,7 @@ class ServingChecks:
         self._processes: dict[str, _Directory] = {}
         self._served: dict[str, ServedNode] = {}
         self.is_closed = False
-        """Whether strangers must get nothing from now on."""
+        """Whether all nodes must refuse unauthenticated callers from now on."""
         world.shared.process_started.append(self._on_process_start)
         world.shared.process_ended.append(self._on_process_end)
 
@@ -106,12 +113,16 @@ class ServingChecks:
         return self._directory(node).has_served
 
     def excuse(self, node: SimulatedNode) -> None:
-        """Allow a removed member to serve strangers, because it cannot learn of `access on`."""
+        """Allow a removed member to serve unauthenticated callers, because it cannot learn that
+        access control was switched on.
+        """
         if directory := self._directories.get((node.machine, node.disk_changes)):
             directory.is_excused = True
 
     def is_confirmed_by(self, node: SimulatedNode) -> bool:
-        """Return whether `access on` would report at this node that all members enforce it."""
+        """Return whether this node knows that every member enforces access control, as the `access
+        on` command would report.
+        """
         store = application(node)
         return store.machine.access.mode is Mode.ON and not store.unconfirmed_members()
 
@@ -175,7 +186,7 @@ class ServingChecks:
     # -- Checks
 
     def _must_serve(self, node: SimulatedNode, read: Read) -> bool:
-        """Return whether the rule lets a node serve a user's read without a quorum."""
+        """Return whether the node must answer this read from a valid user even without a quorum."""
         assert node.process is not None
         store, floor = application(node), node.process.directory.floor.stored
         if store.machine.access.mode is Mode.ON:

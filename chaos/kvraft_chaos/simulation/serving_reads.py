@@ -7,7 +7,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.v1 import kv_pb2
 
 SECRET: Final = b"secret"
-"""A part of every key, value and name that strangers must not see."""
+"""A marker contained in every key, value and name that unauthenticated callers must not see."""
 KEY: Final = SECRET + b"/0"
 LEASE_ID: Final = 7
 
@@ -23,9 +23,11 @@ class Read(NamedTuple):
     method: str
     """The gRPC path without its first slash."""
     fields: Callable[[StateMachine], Fields] = lambda _: {}
-    """Returns a request that the state of the node can answer."""
+    """Given the node's state machine, returns the fields of a request that the node can answer."""
     is_data: bool = True
-    """False for the status, which a node also gives before it has caught up."""
+    """Whether the read returns stored data. False for the status request, which a node answers even
+    before it has caught up.
+    """
 
     @property
     def is_etcd(self) -> bool:

@@ -40,7 +40,9 @@ POLL_S: Final = 0.004
 PAUSE_S: Final = 0.15
 """Mean interval between two reads at any other node."""
 BURST: Final = 6
-"""Number of reads for a node that has started, or has applied entries but still lags."""
+"""Number of reads to send at once to a node that has just started, or that has applied new entries
+but still lags.
+"""
 LAG: Final = 3
 """Number of entries by which a node must be behind to count as catching up."""
 CLOSED_EARLY: Final = 0.7
@@ -52,24 +54,28 @@ REPLACE_S: Final = 1.5
 
 
 class Origin(Enum):
-    """How the cluster of a run becomes closed."""
+    """The way in which a run's cluster comes to enforce access control."""
 
     MIGRATED = auto()
-    """It has data when access control is switched on."""
+    """The cluster already has data when access control is switched on."""
     REQUIRED = auto()
-    """Its nodes run with `--require-access-control`."""
+    """The nodes run with `--require-access-control`."""
     OPEN_BACKUP = auto()
-    """Such nodes restore a backup from before `access on`."""
+    """Nodes with `--require-access-control` restore a backup taken while access control was off."""
     CLOSED_BACKUP = auto()
-    """Nodes without that setting restore a backup from after `access on`."""
+    """Nodes without `--require-access-control` restore a backup taken while access control was
+    on.
+    """
 
 
 ORIGINS: Final = (*(Origin.MIGRATED,) * 4, *Origin)
-"""The origins of consecutive seeds."""
+"""The seed selects a run's `Origin` from this sequence."""
 
 
 class Strangers(Clients):
-    """The strangers, an administrator who sends the same reads, and the switch to the mode ON."""
+    """Sends reads both without a valid credential and as the administrator, and switches access
+    control on.
+    """
 
     def __init__(self, cluster: Cluster, checks: ServingChecks, seed: int) -> None:
         super().__init__(cluster.world, seed, HORIZON, ())
@@ -83,7 +89,9 @@ class Strangers(Clients):
         self._poll()
 
     def prepare(self) -> None:
-        """Usually switch access control on just before the faults, which could delay that long."""
+        """In most runs, switch access control on before the faults begin, because faults could
+        delay the switch for a long time.
+        """
         if self._chance.happens(CLOSED_EARLY) and self.model.model.access.mode != Mode.ON:
             closing.apply(self._world, self._checks, closing.CLOSE)
 
@@ -93,7 +101,9 @@ class Strangers(Clients):
         self._world.scheduler.after(self._chance.spread(0.02, HORIZON / 3), self._close)
 
     def judge(self) -> None:
-        """Check also that the members have confirmed the mode, and that each serves its users."""
+        """Run the common final checks. Also check that all members have confirmed that access
+        control is on, and that each running node serves the administrator's reads.
+        """
         world, checks = self._world, self._checks
         super().judge()
         end = world.now + HORIZON
@@ -157,7 +167,9 @@ class Strangers(Clients):
 
 
 class CatchUpNemesis(MemberNemesis):
-    """Also replaces disks and interrupts the catch-up, and restarts nodes without their peers."""
+    """Adds faults that replace a node's disk, interrupt the node while it catches up, and restart a
+    node while its peers are unreachable.
+    """
 
     def schedule(self, plan: Sequence[Fault]) -> None:
         super().schedule(plan)
@@ -209,7 +221,9 @@ class CatchUpNemesis(MemberNemesis):
 
 
 class StrangersCampaign(MembersCampaign):
-    """A run with membership changes and occasional writes, in which strangers keep asking."""
+    """A run with membership changes and occasional writes, in which callers without a valid
+    credential keep sending reads.
+    """
 
     def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
         super().__init__(seed, switches, plan, STRANGERS, HORIZON)

@@ -19,7 +19,9 @@ from kvraft_client.rpc import CallFailed
 T = TypeVar("T")
 
 PING_S: Final = 2.0
-"""Interval at which a client finds the connections whose node has gone without a reset."""
+"""Interval, in seconds, at which a client pings its connections, to detect nodes that have died
+without sending a TCP reset.
+"""
 _METHODS: Final = {
     f"{service.name}/{method.name}": (
         f"/{service.full_name}/{method.name}",
@@ -42,7 +44,9 @@ class Failed(NamedTuple):
 
     @property
     def is_unknown(self) -> bool:
-        """Whether a write may have been applied, or may still be."""
+        """Whether the outcome is unknown: the failed write may have been applied, or may be applied
+        later.
+        """
         return self.code in (_Code.DEADLINE_EXCEEDED, _Code.CANCELLED) or self in _UNKNOWN
 
     @property

@@ -1,8 +1,8 @@
 """Sends the KV and Lease requests of etcd's clients, and checks each outcome against the model.
 
-The checks use only what a client receives. A response to a write must match an execution in the log
-that follows the request, and that no other response has claimed. A response to a read must match a
-state that the store had during the call.
+The checks use only what a client receives. The response to a write must match an execution of that
+write in the Raft log. The execution must be later than the request, and must not already be matched
+to another response. The response to a read must match a state that the store had during the call.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -40,7 +40,9 @@ from kvraft_chaos.simulation.node import ClusterEnvironment
 
 
 class _State(NamedTuple):
-    """The model after one log entry. `Model.entries_at` has its keys."""
+    """The reference model's readable revisions and leases after one log entry. The keys are not
+    stored here, but are available from `Model.entries_at`.
+    """
 
     readable: Readable
     leases: Mapping[int, Lease]
@@ -50,7 +52,9 @@ class Asked(NamedTuple):
     """The moment at which a client has sent a request."""
 
     state: int
-    """The number of the newest state that any node had reached."""
+    """Position, in the list of recorded model states, of the newest state that any node had
+    reached.
+    """
     revision: int
     time: float
 
@@ -77,7 +81,9 @@ class _Account:
 
 
 class EtcdChecks:
-    """The checks of all clients. Create them after the listener that updates `model`."""
+    """Checks the responses of all etcd clients. Create this object after the log listener that
+    updates `model`, so that the checks see the updated model.
+    """
 
     def __init__(
         self, shared: ClusterEnvironment, model: Model, lease_watch: LeaseWatch | None = None
@@ -114,7 +120,9 @@ class EtcdChecks:
         self._version = model.version
 
     def _check_count(self, command: Command) -> None:
-        """Check that no request ran twice, and that none ran whose error had denied that."""
+        """Check that a command was not applied more often than it was sent, not counting the
+        requests whose error said that they had no effect.
+        """
         account = self._accounts[command]
         applied, sent, refused = account.applied, account.sent, account.refused
         if applied > sent - refused:
@@ -136,7 +144,8 @@ class EtcdChecks:
     ) -> Any:
         """Send a command, check the outcome, and return the response or `Failed`.
 
-        `request` is the command's request, if the caller has added options to its ranges.
+        By default, the etcd request is built from the command. Pass `request` to send one whose
+        range reads have additional options, such as a limit or a sort order.
         """
         request = request_of(command) if request is None else request
         parts, asked = list(parts_of(request)), self.asking()
@@ -167,7 +176,9 @@ class EtcdChecks:
         self._claim(command, request, asked, self._comparable(response))
 
     def _claim(self, command: Mutation, request: Any, asked: Asked, told: object) -> None:
-        """Find the oldest execution after the request that explains a response or an error."""
+        """Check that the response or error `told` matches an execution of the command that was
+        logged after the request was sent. Mark the oldest such execution as matched.
+        """
         account = self._accounts[command]
         is_too_long = isinstance(command, EtcdLeaseGrant) and command.ttl_ms > ETCD_TTL_MAX_MS
         if is_too_long and told == REFUSALS[Reason.TTL_OUT_OF_RANGE]:
@@ -257,7 +268,9 @@ class EtcdChecks:
     def check_renewal(
         self, lease_id: int, asked: Asked, response: lease_pb2.LeaseKeepAliveResponse
     ) -> None:
-        """Match the response to a keepalive with an execution. The TTL 0 means "no such lease"."""
+        """Check that a keepalive response matches a keepalive of that lease that was applied after
+        the request was sent. A TTL of 0 in the response means "no such lease".
+        """
         told = response.ID, response.TTL, response.header.revision
         for execution in self._later(LeaseKeepAlive(lease_id), asked):
             result = execution.result

@@ -115,7 +115,9 @@ def _operation(operation: EtcdOperation) -> kv_pb2.RequestOp:
 
 
 def parts_of(request: Any) -> Iterator[Any]:
-    """Yield the operations in all branches of a transaction, or any other request itself."""
+    """Yield the operations in all branches of a transaction, including nested transactions. If the
+    request is not a transaction, yield the request itself.
+    """
     if isinstance(request, TxnRequest):
         for each in (*request.success, *request.failure):
             yield from parts_of(getattr(each, each.WhichOneof("request")))
@@ -124,7 +126,9 @@ def parts_of(request: Any) -> Iterator[Any]:
 
 
 def add_options(request: RangeRequest, chance: Chance, present: int) -> None:
-    """Give a range random options. They change only the response, so commands do not have them."""
+    """Set random options, such as a limit or a sort order, on a range request. These options affect
+    only the response, so the state machine's commands do not contain them.
+    """
     request.limit = chance.pick((0, 0, 0, 1, 2, 5))
     request.keys_only, request.count_only = chance.happens(0.15), chance.happens(0.08)
     if chance.happens(0.3):

@@ -19,10 +19,12 @@ from kvraft_chaos.simulation.etcd.messages import in_one_line, key_value
 from kvraft_chaos.simulation.etcd.sessions import Session
 
 NAME: Final = b"a-lock"
-"""The name of the lock and of the election, which share a queue. No other client deletes there."""
+"""The name of both the lock and the election, which therefore share one queue of keys. The
+workload's random deletes never touch these keys.
+"""
 _PREFIX: Final = NAME + b"/"
 _RECIPE: Final = grpc.StatusCode.UNKNOWN
-"""The code of all errors of these services except UNAVAILABLE, as in etcd."""
+"""The gRPC status code of every Lock and Election error other than UNAVAILABLE, as in etcd."""
 _NO_LEADER: Final = Failed(_RECIPE, "election: no leader")
 _KEY_IS_GONE: Final = (
     Failed(_RECIPE, "mutex: session is expired"),
@@ -36,7 +38,9 @@ def key_of(session: Session) -> bytes:
 
 
 class Queue:
-    """The calls of all clients on one queue. Create it after the model's listener."""
+    """Makes and checks all clients' Lock and Election calls on one queue of keys. Create this
+    object after the log listener that updates the reference model.
+    """
 
     def __init__(self, checks: EtcdChecks, applied_log: AppliedLog) -> None:
         self._checks, self._model = checks, checks.model
@@ -138,7 +142,9 @@ class Queue:
         return True
 
     async def _call(self, session: Session, method: str, route: Route, request: Any) -> Any:
-        """Return the response, or None if the call has failed for a reason that it may have."""
+        """Make a call, and return the response, or None if the call fails. Report a violation if
+        the failure has no legitimate cause.
+        """
         response = await session.client.call(method, route, request)
         if not isinstance(response, Failed):
             return response
@@ -154,7 +160,9 @@ class Queue:
     # -- Observers
 
     async def ask_leader(self, client: EtcdClient, route: Route) -> None:
-        """Check that `Leader` names a key that was first during the call."""
+        """Call `Leader`, and check that it returns a key that was the oldest in the queue at some
+        point during the call.
+        """
         asked = self._checks.asking()
         response = await client.call("Election/Leader", route, LeaderRequest(name=NAME))
         if isinstance(response, LeaderResponse):

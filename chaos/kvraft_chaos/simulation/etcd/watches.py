@@ -26,7 +26,9 @@ class Watch:
     """One watch, which outlives its streams."""
 
     request: WatchCreateRequest
-    """Its `start_revision` is the next revision to deliver, or 0 until a node has chosen that."""
+    """The request that creates or resumes the watch. Its `start_revision` is the next revision to
+    deliver, or 0 until a node has chosen the start revision.
+    """
     fragments: list[mvcc_pb2.Event] = field(default_factory=list)
 
 
@@ -60,7 +62,9 @@ class WatchClient:
             self._stream.cancel()
 
     def missing(self) -> list[str]:
-        """Describe the watches that have yet to be created, or to get an event."""
+        """Describe each watch that is not yet created, or has not yet received all of its
+        events.
+        """
         return [
             in_one_line(watch.request)
             for watch in self.watches

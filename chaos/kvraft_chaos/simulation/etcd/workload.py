@@ -47,11 +47,15 @@ COUNTED: Final = (
     "etcd_leaders_observed",
 )
 NATIVE_EVERY: Final = 4
-"""In the multiples of this seed, a client of kvraft's own API uses the same keys and leases."""
+"""If the seed is a multiple of this number, the run also has a client of kvraft's native API, which
+uses the same keys and leases as the etcd clients.
+"""
 LIMITS: Final = ServiceLimits(range_batch_keys=2, reply_bytes=160, etcd_progress_ms=1_500)
 """Limits with which a few keys make a long range, and a few events need several fragments."""
 LEASE_IDS: Final = tuple(range(CHOSEN_IDS, CHOSEN_IDS + 4))
-"""The lease IDs that these clients ask for. The leases of the other client never have them."""
+"""The lease IDs that the etcd clients request. The native API client's leases never have these
+IDs.
+"""
 PAUSES: Final = (0.18, 0.4)
 """Mean intervals between two bursts of a client's requests, in seconds. Each run picks one."""
 LOADS: Final = (0.02, 0.1, 0.25)
@@ -172,7 +176,9 @@ class _Program:
             await asyncio.sleep(self._chance.waiting_time(pause))
 
     def _route(self, *, patient: float = 0.1, impatient: float = 0.03) -> Route:
-        """The arguments are the fractions of calls without a deadline, and of cancelled calls."""
+        """Choose the node and timeout for a call. `patient` is the probability that the call has no
+        deadline, and `impatient` is the probability that the client cancels it.
+        """
         chance = self._chance
         route = self.client.route(None if chance.happens(patient) else chance.between(*TIMEOUT))
         if chance.happens(impatient):
@@ -252,7 +258,9 @@ class _Program:
             await asyncio.sleep(chance.spread(0.1, 1.0))
 
     async def _take_turn(self, session: Session) -> None:
-        """Wait for the lock, hold it, and release it. A failed wait is repeated with its lease."""
+        """Wait for the lock, hold it, and release it. If the wait fails, the client's next attempt
+        can reuse the session's lease.
+        """
         queue, chance, value = self._queue, self._chance, self._commands.value
         route, campaigns = self._route(patient=0.6, impatient=0.2), chance.happens(0.4)
         waiting = (

@@ -51,7 +51,7 @@ def repair_waits_for_absent_learners() -> Patch:
 
 @mutant("a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner", "set-aside")
 def repair_trusts_one_report_of_a_learner() -> Patch:
-    """Bug: a node discards its data if one member takes an absent voter for a learner."""
+    """Bug: a node discards its data if just one peer reports an absent voter as a learner."""
 
     def by_any_report(name: str, heard: Mapping[str, Hello]) -> bool:
         return any(name in each.learners for each in heard.values())

@@ -69,7 +69,7 @@ def previous_value_needs_no_right() -> Patch:
 
 @mutant(COMMANDS, "wrong-result")
 def open_range_needs_only_its_first_key() -> Patch:
-    """Bug: the right on one key allows the range of all keys from that key on."""
+    """Bug: a permission for one key also covers the open-ended range that starts at that key."""
     allows = Rights.allows
 
     def by_start(self: Rights, verb: Verb, start: bytes = b"", end: bytes | None = None) -> bool:
@@ -80,7 +80,7 @@ def open_range_needs_only_its_first_key() -> Patch:
 
 @mutant(COMMANDS, "wrong-result")
 def write_checked_against_older_rights() -> Patch:
-    """Bug: a change of rights leaves the rights that were compiled before it in use."""
+    """Bug: after permissions change, writes are still checked against the cached old ones."""
 
     def only_counted(self: Access) -> None:
         self.revision += 1
@@ -132,7 +132,7 @@ def snapshot_forgets_the_access_mode() -> Patch:
 
 @mutant(COMMANDS, "wrong-caller")
 def node_keeps_its_first_caller() -> Patch:
-    """Bug: a node submits the commands of all clients in the name of the first one."""
+    """Bug: a node submits every client's commands under the identity of its first client."""
     caller = Credential.caller
     first: list[Caller] = []
 
@@ -148,7 +148,7 @@ def node_keeps_its_first_caller() -> Patch:
 
 @mutant(LAGGING, "forbidden-read")
 def read_checked_against_older_rights() -> Patch:
-    """Bug: a node checks a read when it arrives, and not in the state that the read returns."""
+    """Bug: a read is authorized only on arrival, not against the state that it returns."""
     read = Gateway.read
 
     def checked_early(self: Gateway, context: Any, *given: Any) -> None:
@@ -186,7 +186,7 @@ def revoked_watch_stays_open() -> Patch:
 
 @mutant(WATCHES, "wrongly-refused")
 def revocation_ends_all_streams() -> Patch:
-    """Bug: when one stream of a node loses its right, the node ends all of them."""
+    """Bug: when one stream's permission is revoked, the node ends all of its streams."""
     init = Permits.__init__
 
     def ending_all(self: Permits[Any], unix_ms: Any, end: Callable[..., None]) -> None:

@@ -1,4 +1,6 @@
-"""Injected bugs in the choice between machines and addresses."""
+"""Injected bugs in how a node chooses between machines that claim the same member name, and between
+addresses to join.
+"""
 
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership import join_search
@@ -38,19 +40,19 @@ def own_table_always_decides() -> Patch:
 
 @mutant("a_newer_table_does_not_displace_a_working_member", "place-taken")
 def newer_table_displaces_at_once() -> Patch:
-    """Bug: a clone with a newer member table displaces a member of a cluster that has a leader."""
+    """Bug: a clone with newer membership data displaces a member even while there is a leader."""
     return replaced(Precedence, "displaces", Precedence.prevails)
 
 
 @mutant("a_newer_table_does_not_displace_a_working_member", "place-taken")
 def newer_table_of_any_history() -> Patch:
-    """Bug: a clone displaces a member, although the clone's table does not list this node."""
+    """Bug: a clone displaces a member at a peer that the clone's membership data does not list."""
     return replaced(Precedence, "_continues_history", lambda *_: True)
 
 
 @mutant("a_dead_join_address_falls_back_on_members_that_dial", "never-joins")
 def empty_machine_ends_the_search() -> Patch:
-    """Bug: a refusal by an empty node at the `--join` address prevents the fallback."""
+    """Bug: if an empty node at the `--join` address refuses a joiner, no other peer is tried."""
     return replaced(join_search, "_is_from_member", lambda _: True)
 
 

@@ -58,7 +58,7 @@ def etcd_lease_lasts_a_day_at_most() -> Patch:
 
 @mutant(COMMANDS, "wrong-result")
 def reads_ignore_the_compaction_floor() -> Patch:
-    """Bug: a transaction can read below the compaction floor while the history has the revision."""
+    """Bug: a transaction can read a compacted revision as long as the history still stores it."""
     refuse = etcd_reads.refuse_revision
 
     def without_floor(revision: int, history: History, present: int) -> Refused | None:
@@ -155,7 +155,7 @@ def range_ignores_its_revision() -> Patch:
 
 @mutant(COMMANDS, "wrong-answer")
 def count_of_the_present() -> Patch:
-    """Bug: a range at an earlier moment reports the present number of keys."""
+    """Bug: a range read at a past revision reports the current number of keys."""
     undo = RangeRead._undo  # noqa: SLF001 - the bug is injected here
 
     def uncounted(self: RangeRead, history: History, present: int) -> None:

@@ -51,7 +51,7 @@ def progress_report_overtakes_events() -> Patch:
 
 @mutant("etcd_waiters_get_the_lock_in_order", "lock-out-of-turn")
 def waiter_succeeds_its_predecessor() -> Patch:
-    """Bug: a waiter takes the lock when its predecessor leaves, even if that was only a waiter."""
+    """Bug: a waiter takes the lock when the client ahead of it leaves, even a non-holder."""
 
     async def once(
         self: Queues, context: RequestContext, name: bytes, contender: Contender

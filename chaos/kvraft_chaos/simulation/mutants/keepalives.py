@@ -33,5 +33,5 @@ def cluster_time_ignores_queued_keepalives() -> Patch:
 
 @mutant(COMMANDS, "wrong-result")
 def merged_keepalives_are_not_authorized() -> Patch:
-    """Bug: every user can renew every lease, as long as the command names several."""
+    """Bug: a command that renews several leases at once skips the permission check."""
     return replaced(authorization, "RULES", authorization.RULES | {RenewLeases: lambda *_: None})

@@ -37,7 +37,7 @@ def promoted_before_the_dead_member_leaves() -> Patch:
 
 @mutant("the_leader_is_lost_while_a_name_is_reused", "unfinished")
 def reused_name_not_added() -> Patch:
-    """Bug: the leader does not add the new member after it has removed the old one first."""
+    """Bug: when a replacement reuses a name, the old member is removed but no new one is added."""
     return replaced(members, "admitted", lambda present: present)
 
 
@@ -55,7 +55,7 @@ def replacement_does_not_pause() -> Patch:
 
 @mutant("another_member_dies_after_the_new_one_votes", "healthy-removed")
 def replaced_member_removed_unchecked() -> Patch:
-    """Bug: once the new member votes, the old member is removed whatever has failed since."""
+    """Bug: once its replacement is a voter, a member is removed even if others have failed."""
     return replaced(member_checks, "before_retirement", _nothing)
 
 
@@ -93,7 +93,7 @@ def slow_member_counts_as_dead() -> Patch:
 
 @mutant("a_slow_learner_catches_up_during_writes", "unfinished")
 def slow_learner_never_catches_up() -> Patch:
-    """Bug: a learner must have entries that a slow link cannot have delivered yet."""
+    """Bug: a learner counts as caught up only with entries too recent for a slow link."""
     return replaced(follower_health, "POLLS_KEPT", 1)
 
 
@@ -105,5 +105,5 @@ def no_transfer_to_a_slow_member() -> Patch:
 
 @mutant("a_fast_member_falls_silent_before_a_removal", "majority-lost")
 def silent_member_counts_as_slow() -> Patch:
-    """Bug: every member may be as late as the slowest member that can sustain a quorum."""
+    """Bug: even a member on a fast link counts as healthy after a second without a response."""
     return _responds_within(1_000)

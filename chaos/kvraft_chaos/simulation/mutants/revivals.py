@@ -16,20 +16,20 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 @mutant("the_source_of_a_waiting_copy_completes_the_quorum", "does-not-serve")
 def waiting_copy_keeps_the_name() -> Patch:
-    """Bug: a copy that cannot vote yet keeps the member's name when its source connects."""
+    """Bug: a node's copy that cannot vote yet keeps the member name when the original connects."""
     hello = Membership.hello
     return replaced(Membership, "hello", lambda self: replace(hello(self), is_copy=False))
 
 
 @mutant("a_stray_copy_waits_for_a_restart_of_its_source", "place-taken")
 def stray_copy_not_locked_out() -> Patch:
-    """Bug: a copy that runs beside its source starts no disk ID rotation."""
+    """Bug: a copy of a node that runs alongside the original triggers no disk ID rotation."""
     return replaced(Precedence, "needs_rotation", lambda *_: False)
 
 
 @mutant("a_node_moves_to_an_outdated_copy", "does-not-serve")
 def copy_inherits_acknowledgements() -> Patch:
-    """Bug: the leader expects a copy to have every entry that its source has acknowledged."""
+    """Bug: the leader expects a node's copy to have every entry that the original acknowledged."""
     greet = RaftEngine._greet  # noqa: SLF001 - the bug is injected here
 
     def as_the_source(self: RaftEngine, peer: str, hello: Hello) -> bool:
@@ -39,7 +39,9 @@ def copy_inherits_acknowledgements() -> Patch:
 
 
 def _after_detection(change: Callable[[DataDirectory, NodeMetadata], NodeMetadata]) -> Patch:
-    """Let `change` alter the node metadata of a copy; it also gets the metadata from before."""
+    """Patch the detection of copied data directories, so that `change` rewrites a detected copy's
+    node metadata. `change` receives the directory and its metadata from before the detection.
+    """
     detect_copy = DataDirectory.detect_copy
 
     def altered(self: DataDirectory) -> None:
@@ -59,19 +61,19 @@ def copy_votes_at_once() -> Patch:
 
 @mutant("a_waiting_copy_is_copied_again", "shares-a-disk-id")
 def copy_keeps_a_pending_disk_id() -> Patch:
-    """Bug: a copy ends its move with the new disk ID that its source has generated."""
+    """Bug: a copied data directory adopts the pending disk ID that the original generated."""
     return _after_detection(lambda it, _: replace(it.facts.metadata, shares_next_disk_id=False))
 
 
 @mutant("a_node_is_copied_while_its_new_disk_id_is_being_recorded", "does-not-serve")
 def copy_discards_a_pending_disk_id() -> Patch:
-    """Bug: a copy forgets the pending disk ID of its source, which the log already contains."""
+    """Bug: a copied data directory forgets the original's pending disk ID, which is in the log."""
     return _after_detection(lambda it, _: replace(it.facts.metadata, next_disk_id=0))
 
 
 @mutant("a_node_is_copied_before_it_has_joined", "shares-a-disk-id")
 def empty_copy_keeps_its_disk_id() -> Patch:
-    """Bug: a directory that was copied before it had joined keeps the disk ID of its source."""
+    """Bug: a data directory copied before its node has joined keeps the original's disk ID."""
     return _after_detection(
         lambda it, before: it.facts.metadata if it.identity.cluster_id else before
     )
@@ -85,7 +87,7 @@ def new_address_keeps_the_disk_id() -> Patch:
 
 @mutant("a_move_is_confirmed_while_the_source_runs", "confirmed")
 def move_confirmed_despite_refusals() -> Patch:
-    """Bug: a move can be confirmed although the peers are connected to the source."""
+    """Bug: a node's move can be confirmed while its peers are connected to the old machine."""
     confirm_move = Membership.confirm_move
 
     def regardless(self: Membership) -> str | None:

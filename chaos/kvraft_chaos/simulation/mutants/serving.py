@@ -60,7 +60,7 @@ def etcd_reads_before_the_first_barrier() -> Patch:
 
 @mutant(WATCH, "old-events")
 def etcd_watch_begins_before_the_first_barrier() -> Patch:
-    """Bug: a watch of etcd's API takes the revision of a restarted node for the present."""
+    """Bug: an etcd watch from "now" starts at a restarted node's possibly stale revision."""
 
     async def at_once(self: WatchService, requests: Any, context: Any, send: Any) -> None:
         await self.streams.run(WatchStream(self, context, send), requests)
@@ -100,7 +100,7 @@ def crash_reverts_the_access_mode() -> Patch:
 
 @mutant(LOST_ENTRY, "mode-fell-back")
 def lost_entry_reverts_the_access_mode() -> Patch:
-    """Bug: a node whose log has lost `access on` enforces the mode of its older state."""
+    """Bug: a node stops enforcing access control if its log loses the `access on` entry."""
 
     def of_state(self: Any) -> Mode:
         return Mode.ON if self.requires_access else self._machine().access.mode
@@ -110,7 +110,7 @@ def lost_entry_reverts_the_access_mode() -> Patch:
 
 @mutant(POWER_LOSS, "stranger-served")
 def mode_is_confirmed_before_it_is_durable() -> Patch:
-    """Bug: a node confirms the mode at once, but records it only with its periodic checks."""
+    """Bug: a node confirms that access control is on before it has saved that fact to disk."""
     on_closed, check = Serving.on_closed, Housekeeping.check
     pending: set[Serving] = set()
 
@@ -130,7 +130,7 @@ def mode_is_confirmed_before_it_is_durable() -> Patch:
 
 @mutant(CUT_OFF, "stranger-served")
 def commit_counts_as_confirmation() -> Patch:
-    """Bug: `access on` reports that all members enforce the mode once a majority has stored it."""
+    """Bug: `access on` reports enforcement by all members as soon as its entry is committed."""
     return replaced(Confirmations, "unconfirmed", lambda *_: [])
 
 

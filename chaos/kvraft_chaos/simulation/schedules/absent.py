@@ -71,7 +71,9 @@ def an_upgrade_skips_an_absent_learner(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def two_dead_voters_of_an_old_release_are_removed_in_turn(world: World) -> Findings:
-    """The removal of D upgrades the cluster. The old nodes then return, and E is upgraded late."""
+    """The voters D and E are down and run an old release. Removing D must upgrade the cluster. Both
+    nodes then restart, and E must catch up once it gets the new release.
+    """
     cluster = _mixed(world, "ABCDE", D=FIRST_VERSION, E=FIRST_VERSION)
     world.crash("D", "E")
     world.run(SETTLE_S)
@@ -127,7 +129,9 @@ def a_repair_skips_an_absent_learner(world: World) -> Findings:
 
 @schedule(size=6, settings=REAL)
 def a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner(world: World) -> Findings:
-    """C lacks the entry that has promoted F. B must keep its corrupt data while F is down."""
+    """B must not discard its corrupt data while the voter F is down, even though C has missed F's
+    promotion and reports F as a learner.
+    """
     cluster = _mixed(world, "ABCDE")
     cluster.join("F", "A")
     cluster.insist(lambda at: cluster.add(at, "F"), lambda: "F" in cluster.members)

@@ -114,7 +114,9 @@ class Store:
 
 @schedule(settings=REPLICA)
 def commands_get_the_rights_of_their_caller(world: World) -> Findings:
-    """All nodes restart from snapshots between the two lists of commands."""
+    """Each command must be authorized with its caller's permissions, both before and after all
+    nodes restart from snapshots.
+    """
     store = Store(world)
     for secret, command in BEFORE_RESTART:
         store.write(secret, command)
@@ -155,7 +157,9 @@ def a_revocation_ends_only_its_own_watch(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_revoked_holder_keeps_its_lock_until_its_lease_ends(world: World) -> Findings:
-    """The holder has not confirmed its grant, and the waiter behind it has lost its right too."""
+    """A lock holder loses its lock permission before it confirms the grant, and must keep the lock
+    until its lease ends. The next waiter also loses its permission, and must not get the lock.
+    """
     store = Store(world)
     attach_ms = store.model.limits.attach_ms
     store.write(ANN, c.Acquire(b"holder", (b"a",), ttl_ms=attach_ms + 1_000))

@@ -68,7 +68,9 @@ def a_former_machine_boots_empty_before_the_member(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def an_empty_node_rejoins_at_an_edited_address(world: World) -> Findings:
-    """A lost member must be replaced by an empty node at an address that all `--peers` list."""
+    """Member C loses its disk and restarts at a new address. The cluster must accept the empty
+    node, because the other members' `--peers` settings list that address.
+    """
     cluster = bootstrapped(world, "ABC")
     world.crash(*"ABC")
     address = cluster.new_address("C")
@@ -111,7 +113,9 @@ def the_recorded_disk_displaces_an_empty_node(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_lagging_member_prefers_the_newer_disk(world: World) -> Findings:
-    """B's own table lists the disk of E's old machine, but only the new machine can be elected."""
+    """B has missed the replacement of E's machine, and is connected to the old machine. B must
+    switch to E's new machine, which is the only node that can be elected.
+    """
     cluster = bootstrapped(world, "ABCDE")
     world.crash("B")
     old = _replace_machine(cluster, "E")
@@ -129,7 +133,9 @@ def a_lagging_member_prefers_the_newer_disk(world: World) -> Findings:
 
 
 def _source_boots_first(cluster: Cluster, *up: str) -> Findings:
-    """Move C to a copy. After a power failure, start its source and the nodes `up`, and then C."""
+    """Move C to a new machine with a copy of its disk, and crash all nodes. Start C's old machine
+    and the nodes in `up` first, and then C. Check that the cluster accepts C and keeps serving.
+    """
     world = cluster.world
     world.crash("C")
     old = world.leave_behind("C", world["C"].disk.copy_files())
@@ -162,7 +168,9 @@ def a_member_that_missed_a_move_meets_the_source_first(world: World) -> Findings
 
 @schedule(size=3, settings=REAL)
 def a_newer_table_does_not_displace_a_working_member(world: World) -> Findings:
-    """A clone's node shows a newer member table, while the cluster has a leader and afterwards."""
+    """A clone of C presents newer membership data to B. B must reject the clone while the cluster
+    has a leader, and also without a leader if the clone's data does not list B's disk.
+    """
     bootstrapped(world, "ABC")
     world.run(SETTLE_S)
     real = world["C"].engine().hello()
@@ -214,7 +222,9 @@ def a_dead_join_address_falls_back_on_peers(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL)
 def a_dead_join_address_falls_back_on_members_that_dial(world: World) -> Findings:
-    """The former member's machine answers at the `--join` address, with an empty data directory."""
+    """D restarts empty, and its `--join` address leads to a removed member whose disk is empty too.
+    D must join through the members that dial it.
+    """
     cluster = bootstrapped(world, "ABC")
     cluster.grow("D")
     cluster.shrink("A")

@@ -161,7 +161,9 @@ def a_read_joins_no_earlier_barrier(world: World) -> Findings:
 
 @schedule(size=5)
 def a_follower_and_the_leader_are_no_majority_of_five(world: World) -> Findings:
-    """A deposed leader and one follower are cut off, and neither has noticed it yet."""
+    """In a five-node cluster, a deposed leader and one follower are cut off without noticing it.
+    The follower must not serve a stale read.
+    """
     world.boot("A")
     world.write("A", "old")
     world.run(0.3)

@@ -132,7 +132,9 @@ class Store:
         return True
 
     def lose_the_answer(self, seconds: float) -> "asyncio.Task[Any]":
-        """Let A apply a write from B, and then kill A before B has heard of the write again."""
+        """Send a put through follower B, and kill leader A after it has applied the put but before
+        B learns the outcome. Return the pending call, whose timeout is `seconds`.
+        """
         world = self._world
         self.write(EtcdPut(b"opens the session", b""))
         world.network.cut("A", "B")
@@ -160,7 +162,9 @@ class Store:
 
 @schedule(settings=REPLICA)
 def etcd_commands_and_replies_match_the_model(world: World) -> Findings:
-    """All nodes restart from snapshots between the two lists of commands."""
+    """The responses to etcd commands must match the reference model, both before and after all
+    nodes restart from snapshots.
+    """
     with Store(world) as store:
         if store.write_all(BEFORE_RESTART):
             restarted(world)
@@ -185,7 +189,9 @@ def etcd_commands_wait_for_the_upgrade(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def an_etcd_write_outlives_its_leader(world: World) -> Findings:
-    """B must learn the result from the next leader."""
+    """The leader crashes after applying a write that B forwarded. B must learn the write's result
+    from the next leader.
+    """
     with Store(world) as store:
         response = store.result(store.lose_the_answer(DEADLINE))
     return findings(failover_noticed=isinstance(response, Failed))
@@ -193,7 +199,9 @@ def an_etcd_write_outlives_its_leader(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def an_etcd_write_without_a_result_stays_unknown(world: World) -> Findings:
-    """No leader follows, so all of B's later attempts are rejected before they are proposed."""
+    """The leader crashes after applying a write that B forwarded, and no new leader is elected. B
+    must report an unknown outcome, although all its retries are rejected before being proposed.
+    """
     with Store(world) as store:
         writing = store.lose_the_answer(1.0)
         world.crash("C")
@@ -264,7 +272,9 @@ def etcd_waiters_get_the_lock_in_order(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_cancelled_etcd_lock_call_spares_its_retry(world: World) -> Findings:
-    """B learns that a waiter has given up only after the waiter has asked again at C."""
+    """A waiter cancels its lock call at node B, and retries at node C. B learns of the cancellation
+    only after the retry, and must not remove the waiter from the queue.
+    """
     with Store(world) as store:
         holder, waiter = store.session(), store.session()
         store.result(store.join(holder, Route("A")))

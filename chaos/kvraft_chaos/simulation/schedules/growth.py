@@ -71,7 +71,9 @@ def added_members_never_outnumber_nodes_without_rejoin(world: World) -> Findings
 
 @schedule(settings=HEEDING, guards={"listen_first": "second-store"})
 def the_first_node_of_a_grown_cluster_loses_its_disk(world: World) -> Findings:
-    """The node must hear the added members before it bootstraps, and can then join them."""
+    """The founding node restarts with an empty disk. It must hear from the members that were added
+    later instead of bootstrapping a second cluster, and can then rejoin them.
+    """
     _grown(world, "A", "BC")
     world.wipe("A")
     world.restart("A")
@@ -104,7 +106,9 @@ def the_first_node_rejoins_the_members_that_dial_it(world: World) -> Findings:
 
 @schedule(size=5, settings=HEEDING, guards={"listen_first": "second-store"})
 def all_initial_members_of_a_grown_cluster_lose_their_disks(world: World) -> Findings:
-    """Three empty nodes find each other at once, but must also hear the two added members."""
+    """The three initial members restart with empty disks, and reach each other first. They must
+    wait long enough to hear from the two added members, and not bootstrap a second cluster.
+    """
     _grown(world, "ABC", "DE")
     for name in "ABC":
         world.wipe(name)
@@ -119,7 +123,9 @@ def all_initial_members_of_a_grown_cluster_lose_their_disks(world: World) -> Fin
 
 @schedule(settings=HEEDING, guards={"yield_to_cluster": "second-store-serves"})
 def the_first_node_boots_empty_before_the_added_members(world: World) -> Findings:
-    """Nothing can prevent the second store, but it must stop when a former member returns."""
+    """The founding node restarts with an empty disk while the other members are down, so nothing
+    can keep it from bootstrapping a second cluster. It must stop when one of those members returns.
+    """
     _grown(world, "A", "BC")
     world.crash("B", "C")
     world.wipe("A")
@@ -138,7 +144,9 @@ def the_first_node_boots_empty_before_the_added_members(world: World) -> Finding
 
 @schedule(settings=HEEDING)
 def a_forgotten_machine_dials_a_new_cluster(world: World) -> Findings:
-    """One member of a deleted cluster must not stop the cluster that reuses its peers' names."""
+    """A leftover node of a deleted cluster dials a new cluster that reuses the same member names.
+    The new cluster must keep running.
+    """
     Cluster(world, "ABC").boot()
     engine = world["A"].engine()
     own = engine.hello()

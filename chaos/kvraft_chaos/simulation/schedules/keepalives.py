@@ -19,7 +19,9 @@ LEASE = 7
 
 @schedule(settings=REPLICA)
 def a_keepalive_is_answered_by_a_later_entry(world: World) -> Findings:
-    """A TTL counts from its entry's timestamp, which must not precede the keepalive."""
+    """A keepalive must not be merged with a renewal that is already in flight. The TTL counts from
+    the timestamp of the renewal's log entry, which must not precede the keepalive.
+    """
     world.boot("A")
     answered(world, "A", LeaseGrant(60 * TTL_MS, LEASE))
     counters = replica(world, "A").counters

@@ -94,7 +94,9 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
 
 @schedule(settings=SHORT_HISTORY)
 def a_large_delete_is_seen_whole_or_not_at_all(world: World) -> Findings:
-    """The watches get all events, although the history has no room for them."""
+    """Clients must see a large delete as atomic. Watches must get all of its events, although the
+    key history has no room for them.
+    """
     with Store(world) as store:
         fill(store)
         return observed(world, store, DELETE)
@@ -102,7 +104,9 @@ def a_large_delete_is_seen_whole_or_not_at_all(world: World) -> Findings:
 
 @schedule(settings=SMALL_STEPS)
 def a_large_revocation_is_seen_whole_or_not_at_all(world: World) -> Findings:
-    """The history keeps the revision."""
+    """Clients must see the revocation of a lease with many keys as atomic. In this test, the key
+    history has room for the resulting events.
+    """
     with Store(world) as store:
         fill(store)
         return observed(world, store, LeaseRevoke(LEASE))

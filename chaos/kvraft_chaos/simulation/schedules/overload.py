@@ -8,19 +8,25 @@ WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1)
 KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=120, watches=1)
 EVENTS = Crowd(writers=4, holders=10, eager_holders=0, watches=450)
 SECONDS = 2.5
-"""Longer than a lease's TTL, and than the longest election timeout."""
+"""Duration of the overload, in seconds. It exceeds both a lease's TTL and the longest election
+timeout.
+"""
 
 
 @schedule(settings=SETTINGS)
 def leases_outlast_a_flood_of_writes(world: World) -> Findings:
-    """The leader accepts a burst of writes that takes seconds, but keepalives pass them."""
+    """The leader queues writes that take seconds to process. Keepalives must overtake these writes,
+    so that no lease expires.
+    """
     Overload(world, WRITES).run(SECONDS)
     return set()
 
 
 @schedule(settings=SETTINGS)
 def writes_go_on_in_a_flood_of_keepalives(world: World) -> Findings:
-    """A keepalive waits whenever the leader proposes an entry."""
+    """Writes must make progress even though a keepalive is waiting whenever the leader proposes an
+    entry.
+    """
     Overload(world, KEEPALIVES).run(SECONDS)
     return set()
 

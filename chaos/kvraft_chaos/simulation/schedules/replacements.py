@@ -117,7 +117,9 @@ def the_leader_is_replaced(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL)
 def a_member_with_a_hanging_disk_is_replaced(world: World) -> Findings:
-    """The old member responds to heartbeats, but it stores no entries and completes no quorum."""
+    """A member with a hanging disk answers heartbeats, but stores no entries. Like a dead member,
+    it must be removed before its replacement is promoted.
+    """
     cluster = bootstrapped(world, "ABC")
     cluster.join("D", "A")
     world["C"].speed.hangs = True
@@ -141,7 +143,9 @@ def one_of_two_voters_is_replaced(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def the_leader_is_lost_while_a_name_is_reused(world: World) -> Findings:
-    """The old member is removed first, and the next leader adds the new member."""
+    """A replacement reuses the old member's name, so the old member is removed first. The leader
+    then crashes, and the next leader must add the new member.
+    """
     cluster = bootstrapped(world, "ABC")
     address = cluster.join("C", "B")
     _replace(cluster, "C", "C")
@@ -167,7 +171,9 @@ def two_dead_members_are_replaced_at_once(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_replacement_is_cancelled_and_its_dead_member_returns(world: World) -> Findings:
-    """Only one node can replace a member. A member that returns leaves after the promotion."""
+    """A second replacement of the same member is rejected until the first is cancelled. If the dead
+    member returns, it must be removed only after its replacement is promoted.
+    """
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
     for name in "DE":
@@ -319,7 +325,9 @@ def a_leader_with_only_slow_links_is_replaced(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def a_fast_member_falls_silent_before_a_removal(world: World) -> Findings:
-    """The allowance for slow members must not apply to a member that was fast."""
+    """A member on a fast link stops responding. The leader must not treat it as merely slow, and
+    must refuse to remove another voter, which would leave no working majority.
+    """
     cluster = bootstrapped(world, "ABC")
     world.network.cut("C", "A", noticed=False)
     world.run(DEAD_S)

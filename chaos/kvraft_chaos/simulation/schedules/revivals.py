@@ -21,7 +21,9 @@ def _copy(cluster: Cluster, name: str) -> SimulatedNode:
 
 @schedule(settings=REAL)
 def the_source_of_a_waiting_copy_completes_the_quorum(world: World) -> Findings:
-    """A copy that cannot vote must not keep its source out."""
+    """A copy of C cannot vote yet, and B is down. The cluster must accept the original C when it
+    starts again, because C is needed for a quorum.
+    """
     cluster = bootstrapped(world, "ABC")
     world.crash("B")
     old = _copy(cluster, "C")
@@ -34,7 +36,9 @@ def the_source_of_a_waiting_copy_completes_the_quorum(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_stray_copy_waits_for_a_restart_of_its_source(world: World) -> Findings:
-    """A copy that has run beside its source must never take the member's place."""
+    """A copy of C has run alongside the original. The copy must never take C's place, even after
+    the original stops.
+    """
     cluster = bootstrapped(world, "ABC")
     old = _copy(cluster, "C")
     world.crash("C")
@@ -49,7 +53,9 @@ def a_stray_copy_waits_for_a_restart_of_its_source(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_waiting_copy_is_copied_again(world: World) -> Findings:
-    """The second copy must not keep the disk ID that the first copy has generated."""
+    """C's data directory is copied, and the copy is copied again before the cluster has accepted
+    it. The second copy must not keep the disk ID that the first copy generated.
+    """
     cluster = bootstrapped(world, "ABC")
     world.crash("A", "B")
     _copy(cluster, "C")
@@ -62,7 +68,9 @@ def a_waiting_copy_is_copied_again(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_node_is_copied_while_its_new_disk_id_is_being_recorded(world: World) -> Findings:
-    """The cluster registers the first copy's ID, and must still accept the second copy."""
+    """A copy of C is copied again before it learns that its new disk ID is committed. The cluster
+    must still accept the second copy.
+    """
     cluster = bootstrapped(world, "ABC")
     before = cluster.disks["C"]
     _copy(cluster, "C")
@@ -76,7 +84,9 @@ def a_node_is_copied_while_its_new_disk_id_is_being_recorded(world: World) -> Fi
 
 @schedule(size=4, settings=REAL)
 def a_node_is_copied_before_it_has_joined(world: World) -> Findings:
-    """The source has no data, but it must not pass for the member that its copy becomes."""
+    """An empty node is copied, and the copy becomes a member. The original must not share that
+    member's disk ID.
+    """
     cluster = bootstrapped(world, "ABC")
     cluster.join("D", "A")
     world.restart("D")
@@ -87,7 +97,9 @@ def a_node_is_copied_before_it_has_joined(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_move_is_confirmed_while_the_source_runs(world: World) -> Findings:
-    """A confirmation states that the source is gone, so it must fail while peers see the source."""
+    """Confirming a node's move asserts that its old machine is gone, so the confirmation must fail
+    while peers are connected to the old machine.
+    """
     cluster = bootstrapped(world, "ABC")
     old = _copy(cluster, "C")
     world.crash("C")
@@ -125,7 +137,9 @@ def _source_runs_again(cluster: Cluster) -> SimulatedNode:
 
 @schedule(size=5, settings=REAL)
 def a_copy_meets_its_source_without_a_leader(world: World) -> Findings:
-    """A rotation cannot finish without a leader, and would keep returning members out."""
+    """A copy of C starts alongside the original while there is no leader. No disk ID rotation may
+    start, because it could not finish and would lock out the members that return.
+    """
     cluster = bootstrapped(world, "ABCDE")
     world.crash("B", "D", "E")
     _source_runs_again(cluster)
@@ -136,7 +150,9 @@ def a_copy_meets_its_source_without_a_leader(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
-    """A rotation that a detected copy has caused must not keep a restarted member out."""
+    """The leader restarts during a disk ID rotation that a detected copy of C has triggered. The
+    other members must still accept the restarted node.
+    """
     old = _source_runs_again(bootstrapped(world, "ABC"))
     world["A"].pause()
     world.restart("C")
@@ -149,7 +165,9 @@ def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
 
 @schedule(settings=REAL)
 def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
-    """A learner that does not know the members rejects everyone, which is no sign of the source."""
+    """Confirming a node's move must succeed although an empty learner rejects the node. Such a
+    learner rejects every peer, so its rejection does not show that the old machine is running.
+    """
     cluster = bootstrapped(world, "A")
     cluster.join("B", "A")
     cluster.insist(lambda at: cluster.add(at, "B"), lambda: "B" in cluster.members)
@@ -162,7 +180,9 @@ def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_revoked_member_returns_while_commits_stall(world: World) -> Findings:
-    """The member announces its new disk ID until that is committed, which must rotate no other."""
+    """E's disk ID is revoked while E is down. When E returns, it announces a new disk ID until that
+    ID is committed. A slow commit must not make the other members rotate their own disk IDs.
+    """
     cluster = bootstrapped(world, "ABCDE")
     world.crash("E")
     _source_runs_again(cluster)

@@ -56,7 +56,9 @@ class Store:
         return all(each.messages and not each.error for each in self.ask(by, *reads))
 
     def replace_disk_and_cut_off_halfway(self) -> None:
-        """Leave C with a part of the data, which it got before the entry of `access on`."""
+        """Wipe C's disk, and isolate C when it has received part of the data, but not yet the log
+        entry that switches access control on.
+        """
         world = self._world
         world.wipe("C")
         world["C"].rejoin = True
@@ -89,7 +91,9 @@ class Store:
 
 @schedule(settings=SMALL_APPENDS)
 def a_replaced_disk_serves_nothing_until_it_has_caught_up(world: World) -> Findings:
-    """C is cut off halfway. It still gives its status, and a backup to the recovery token."""
+    """C rejoins with an empty disk, and is isolated before it has caught up. It must serve no
+    reads, except for status and backup requests with the recovery token.
+    """
     store = Store(world)
     store.close()
     store.replace_disk_and_cut_off_halfway()
@@ -127,7 +131,9 @@ def a_restarted_node_serves_only_its_own_api_without_a_quorum(world: World) -> F
 
 @schedule(settings=REPLICA)
 def an_etcd_watch_from_now_waits_for_the_first_read_barrier(world: World) -> Findings:
-    """The watch arrives at the restarted C just before its peers do."""
+    """C restarts after missing a write, and receives an etcd watch just before it reaches its
+    peers. The watch starts from "now", so it must not deliver the missed write.
+    """
     store = Store(world)
     store.miss_a_write()
     reply = store.checks.ask(world["C"], ETCD_WATCH, ADMIN)
@@ -141,7 +147,9 @@ def an_etcd_watch_from_now_waits_for_the_first_read_barrier(world: World) -> Fin
 
 @schedule(settings=REPLICA)
 def a_power_loss_after_the_confirmation_does_not_reopen_a_node(world: World) -> Findings:
-    """C loses power at once, and before any stranger has asked it."""
+    """C loses power right after confirming that access control is on, and before it has refused any
+    request. After restarting without its peers, C must refuse unauthenticated callers.
+    """
     store = Store(world)
     store.close()
     store.restart_alone()
@@ -151,7 +159,9 @@ def a_power_loss_after_the_confirmation_does_not_reopen_a_node(world: World) -> 
 
 @schedule(settings=REPLICA)
 def a_node_that_loses_the_entry_of_access_on_stays_closed(world: World) -> Findings:
-    """C has applied and enforced the entry, which only A and B have stored."""
+    """C applies the entry that switches access control on, but loses power before storing it. After
+    restarting without its peers, C must still refuse unauthenticated callers.
+    """
     store = Store(world)
     world["C"].speed.extra = SLOW_FSYNC_S
     store.close()
@@ -165,7 +175,9 @@ def a_node_that_loses_the_entry_of_access_on_stays_closed(world: World) -> Findi
 
 @schedule(settings=REPLICA)
 def a_member_that_is_cut_off_is_not_confirmed(world: World) -> Findings:
-    """C misses `access on`, so it serves strangers for as long as the report names it."""
+    """C is isolated when access control is switched on, so it still serves unauthenticated callers.
+    The leader must not report that all members enforce access control until C has reconnected.
+    """
     store = Store(world)
     world.cut_off("C")
     store.begin_closing()
