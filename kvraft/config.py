@@ -479,10 +479,10 @@ def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
 
 
 def _for_restore(given: Values, flags: Values) -> dict[str, Any]:
-    """Drop the settings of the old cluster that the --restore flag and its member list override.
+    """Drop the old cluster's settings that conflict with the --restore flag and its member list.
 
-    A node that is restored with --single keeps its peer listener, so that members of the old
-    cluster can still dial it, and delay the restore.
+    A node that is restored with --single keeps its peer listener. If members of the old cluster are
+    still running, they can then connect to the node, which delays the restore.
     """
     dropped, kept = {"rejoin"}, {}
     is_single = bool(_value(flags, "single"))
@@ -812,7 +812,10 @@ def _build(settings: Values) -> ServerConfig:
 
 
 def _recovery_token(path: Path | None) -> bytes | None:
-    """Read the recovery token. Errors omit the path, which may be the token by mistake."""
+    """Read the recovery token.
+
+    Error messages omit the file's path, because a user may have given the token itself as the path.
+    """
     if path is None:
         return None
     try:
@@ -905,7 +908,10 @@ def _check_grpcio(auth: ClientAuth, *, closes: bool) -> None:
 def _tls(
     settings: Values, plane: str, parts: Sequence[str] = ("ca", "cert", "key")
 ) -> TlsFiles | None:
-    """Without a CA among the `parts`, the node checks its certificate against itself."""
+    """Return the TLS files that the `--{plane}-tls-*` settings name, or None if none is set.
+
+    If `parts` does not include "ca", the node's own certificate also serves as the CA.
+    """
     paths = {part: settings.get(f"{plane}_tls_{part}") for part in parts}
     if not any(paths.values()):
         return None

@@ -35,7 +35,9 @@ EQUIVALENTS: Final = {
     "name": "--name",
     "data-dir": "--data-dir",
 }
-"""By the name of etcd's flag. The last two differ only as environment variables."""
+"""The kvraft equivalent of each etcd flag, by the flag's name. The last two flags have the same
+name in kvraft, and are listed only for their ETCD_ environment variables.
+"""
 _WITHOUT_EQUIVALENT: Final = (
     "auth-token", "auto-tls", "backend-", "bcrypt-cost", "bootstrap-defrag-", "cipher-suites",
     "client-cert-", "client-crl-file", "client-key-file", "compact-hash-", "compaction-", "cors",
@@ -48,11 +50,14 @@ _WITHOUT_EQUIVALENT: Final = (
     "tls-max-version", "tls-min-version", "unsafe-no-fsync", "v2-deprecation", "wal-dir",
     "warning-",
 )  # fmt: skip
-"""The beginnings of the names of etcd's other flags."""
+"""Name prefixes of the etcd flags that have no equivalent in kvraft."""
 
 
 def advice(flag: str) -> str | None:
-    """Return what replaces a flag, whose name has no leading dashes; None unless it is etcd's."""
+    """Return advice on what to use instead of an etcd flag, or None if it is not an etcd flag.
+
+    `flag` is the flag's name without leading dashes.
+    """
     if (equivalent := EQUIVALENTS.get(flag.removeprefix("experimental-"))) is not None:
         return f"use {equivalent}"
     return "kvraft has no equivalent, so omit it" if flag.startswith(_WITHOUT_EQUIVALENT) else None

@@ -35,7 +35,10 @@ END_OF_INPUT = "Ctrl-D" if IS_UNIX else "Ctrl-Z and Enter"
 if sys.platform == "win32":
 
     def require_unix() -> NoReturn:
-        """Raise OSError. For Windows, type checkers then skip the rest of the calling function."""
+        """Raise OSError, because nodes do not run on Windows.
+
+        The return type makes type checkers skip the rest of the calling function on Windows.
+        """
         raise OSError(errno.ENOSYS, NO_NODES)
 
 else:

@@ -393,14 +393,18 @@ class Code(Enum):
         "restart the node with peer TLS from a CA that signs no client certificates, and without "
         "--peer-tls-optional",
     )
-    """Access control is on, but a node's peer port beyond loopback needs no node's certificate."""
+    """Access control is on, but a node's peer port is not limited to loopback, and accepts
+    connections without a node's certificate.
+    """
     ACCESS_REQUIRED = (
         "{node} serves only probes and its recovery token, because it runs with "
         "--require-access-control and access control is not on",
         "with the token of --recovery-token-file, create an administrator and run `kvraft access "
         "on`",
     )
-    """A node requires access control, but the cluster is new, or was restored from an open one."""
+    """A node requires access control, but access control is not on: the cluster is new, or was
+    restored from a cluster without it.
+    """
     ACCESS_UNCONFIRMED = (
         "access control is on, but some members have not confirmed that they enforce it, and may "
         "serve their data to anybody: {members}",
@@ -411,7 +415,9 @@ class Code(Enum):
         "tokens expire soon ({count} in all), the first at {time}",
         "replace or revoke them; `kvraft access status` lists them",
     )
-    """Tokens that have no successor expire within 14 days, and have used half of their lifetime."""
+    """Tokens that have not been replaced expire within 14 days, and are past half of their
+    lifetime.
+    """
     ADMIN_EXPIRING = (
         "the last credential of an administrator expires at {time}",
         "give an administrator a credential that does not expire (`kvraft token create`)",

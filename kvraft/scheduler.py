@@ -30,7 +30,7 @@ class Priority(IntEnum):
     CONSENSUS = 0
     """Proposing, replicating and applying log entries, and Raft's timers."""
     LIGHT = 1
-    """Clients with a few cheap calls. This class also gets the shares of idle classes."""
+    """Clients with a few cheap calls. This class also gets the unused time of idle classes."""
     HEAVY = 2
     """Clients with many or expensive calls."""
     BULK = 3
@@ -54,29 +54,31 @@ SHARES: Final = {
     Priority.STRANGER: 0.075,
     Priority.BACKGROUND: 0.05,
 }
-"""Each class's fraction of the budget, which is also the longest slice of one step."""
+"""Each class's fraction of the time budget. It also limits how long one step may run."""
 DEBT_SHARES: Final = 3.5
-"""A class repays at most this many shares. On a busy machine, most of a larger overrun is time in
-which the process was waiting for a CPU.
+"""The largest overrun that a class must repay, as a multiple of its share of the budget. On a busy
+machine, most of a larger overrun is time in which the process was waiting for a CPU.
 """
 BACKGROUND_REST: Final = 2.0
-"""Background work rests for this multiple of the time that it has run. Otherwise a write would
-wait for it in each of the roughly ten iterations that the write needs.
+"""After running, background work pauses for this multiple of its run time. Otherwise it would delay
+a write in each of the roughly ten loop iterations that the write needs.
 """
 HEAVY_STEP_S: Final = 0.002
 """A handler counts as heavy after it has run for this long without waiting."""
 LONGEST_STEP_S: Final = 0.006
-"""A longer step counts as this long. Its handler may only have been interrupted by a garbage
-collection or by another process, and is light again after four cheap steps.
+"""Cap on the measured length of a handler's step, when the handler is classified as light or heavy.
+A long step may only have been interrupted by a garbage collection or by another process. With this
+cap, the handler counts as light again after four cheap steps.
 """
 FEW_TASKS: Final = 8
-"""Number of tasks that an iteration wakes in a class, in addition to twice as many as found time
-in the last iteration. Strangers get no more than this, because their steps cause work afterwards.
+"""Base number of waiting tasks that one iteration wakes in each class. The iteration adds twice the
+number of tasks that got to run in the previous iteration. The class STRANGER gets only the base
+number, because the steps of its tasks cause further work later.
 """
 OVERTIME_S: Final = 0.2
-"""The first `FEW_TASKS` tasks of an iteration may exceed the budget by this much if they renew
-leases. On a busy machine, one wait for a CPU uses up the budget, and with one task per iteration,
-a stream would get a turn less often than its leases expire.
+"""Time by which the first `FEW_TASKS` tasks of an iteration may exceed the budget if they renew
+leases. On a busy machine, a single wait for a CPU uses up the budget. Only one task would then run
+per iteration, and a keepalive stream's leases could expire between its turns.
 """
 _ALWAYS_IN_USE: Final = len((Priority.CONSENSUS, Priority.LIGHT))
 
@@ -97,7 +99,7 @@ class Origin(NamedTuple):
     is_heavy: bool = False
     """Whether the connection has many calls."""
     is_over_share: Callable[[], bool] = bool
-    """Returns whether the client is one of many strangers at its address."""
+    """Returns whether the client is one of many unauthenticated callers from the same address."""
     is_urgent: bool = False
     """Whether the handler renews leases. It never counts as heavy, and gets `OVERTIME_S`."""
 
@@ -120,9 +122,13 @@ class _Class:
         self.tasks: OrderedDict[str, OrderedDict[asyncio.Event, None]] = OrderedDict()
         """The waiting tasks by connection, beginning with the connection whose turn is next."""
         self.resumed = 0
-        """Number of tasks that have found time since tasks were last woken."""
+        """Number of tasks that have got to run since the scheduler last woke tasks of
+        this class.
+        """
         self.is_for_tasks = False
-        """Whether the next share belongs to the tasks, because the steps took most of the last."""
+        """Whether the tasks get the class's next time share, because steps used most of the last
+        one.
+        """
         self.is_resting = False
         self.spent_s = self.waited_s = 0.0
         self.waits = 0
@@ -147,14 +153,16 @@ class Scheduler:
         self._strangers = self._classes[Priority.STRANGER]
         self._background = self._classes[Priority.BACKGROUND]
         self._in_use = self._classes[:_ALWAYS_IN_USE]
-        """The classes that an iteration visits, in order: those with work or debt."""
+        """The classes that an iteration visits, in order: those with work, or an overrun
+        to repay.
+        """
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
         self.origin = UNKNOWN_ORIGIN
         """The origin of the running handler."""
         self._recent_s = inf
-        """The length of the running handler's recent steps."""
+        """The duration of the running handler's recent steps, as a decaying maximum in seconds."""
         self._handlers_s = 0.0
         """Time for which handlers have run since the last `_iterate`."""
         self._is_scheduled = self._is_stopped = False
@@ -162,10 +170,10 @@ class Scheduler:
     # -- Callbacks
 
     def soon(self, priority: Priority, step: Step) -> None:
-        """Call `step` once, when its class has time, and never before this method returns.
+        """Call `step` once, when its priority class has time, and never before this method returns.
 
-        A long step works until `should_yield`, and then queues itself again. It continues in a
-        later iteration.
+        A long step should work until `should_yield` returns true, and then queue itself again. It
+        continues in a later iteration.
         """
         own = self._classes[priority]
         own.steps.append((step, self._clock()))
@@ -175,7 +183,9 @@ class Scheduler:
             self._schedule()
 
     def stop(self) -> None:
-        """Discard all steps from now on. Tasks still get their turns, so that they can end."""
+        """Discard all queued and future steps. Waiting tasks are still resumed, so that they can
+        end.
+        """
         self._is_stopped = True
 
     def has_time(self) -> bool:
@@ -197,9 +207,10 @@ class Scheduler:
         return self._since
 
     def should_yield(self) -> bool:
-        """Return whether the running step or task has used up its slice.
+        """Return whether the running step or task has used up its time slice.
 
-        Ask only after making some progress. Code that the scheduler did not start has no slice.
+        Call this method only after making some progress, because it can return True at once. It
+        always returns True for code that the scheduler did not start.
         """
         if (running := self._running) is None:
             return True
@@ -207,7 +218,9 @@ class Scheduler:
         return took_s >= running.left_s or took_s >= running.share_s
 
     def reserve(self, seconds: float) -> None:
-        """Shorten the running class's share by an estimate of the work that it causes later."""
+        """Deduct `seconds` from the running class's time, as an estimate of work that it causes
+        later.
+        """
         (self._running or self._light).left_s -= seconds
 
     # -- Coroutines
@@ -218,7 +231,7 @@ class Scheduler:
             await self.turn(priority)
 
     async def turn(self, priority: Priority | None = None) -> None:
-        """Wait for a slice in a later iteration. The slice ends when the task next waits.
+        """Wait for a time slice in a later iteration. The slice ends when the task next waits.
 
         Without a `priority`, a handler waits in the class that `pace` would choose.
         """
@@ -261,12 +274,14 @@ class Scheduler:
     def pace(
         self, handler: Coroutine[Any, Any, T], origin: Origin = UNKNOWN_ORIGIN
     ) -> Generator[Any, None, T]:
-        """Await a client's handler, but resume it only when there is time, and give it a slice.
+        """Await a client's handler, but resume it only when there is time, one time slice at a
+        time.
 
-        One event can wake thousands of handlers: a read barrier, a write, or a disconnect. The
-        handler waits as a STRANGER while its origin is over its share. Otherwise it waits as HEAVY
-        if its origin is heavy or if its recent steps were long, and else as LIGHT. A cancelled
-        handler is LIGHT too, because no budget counts the memory that it holds until it ends.
+        A single event, such as a read barrier, a write or a disconnect, can wake thousands of
+        handlers. The handler waits in the class STRANGER while `origin.is_over_share()` is true.
+        Otherwise it waits as HEAVY if `origin.is_heavy` is set or its recent steps were long, and
+        else as LIGHT. A cancelled handler is LIGHT rather than HEAVY, because it holds memory until
+        it ends, and no memory budget counts that memory.
         """
         is_over_share = origin.is_over_share
         recent_s, awaits_turn = 0.0, False

@@ -1,10 +1,12 @@
 """Decides how many log entries, or read barriers, may be in flight at the same time.
 
-Each of them costs processor time on all nodes, so requests are batched while one is in flight. If
-the nodes are far apart, that wait would double a request's latency. An operation's latency is the
-network's round trip plus its processing time, and only the round trip can overlap for free. The
-window therefore starts one operation per processing time. Batches are then as large as they would
-be without the distance, and they grow in the same way when the processors are busy.
+Each of these operations costs processor time on all nodes, so new requests are batched while one is
+in flight. If the nodes are far apart, that wait would double a request's latency.
+
+An operation's latency is the network's round trip plus its processing time, and only the round
+trips can overlap at no cost. The window therefore starts operations at intervals of one processing
+time. Batches are then as large as they would be on a fast network, and they grow in the same way
+when the processors are busy.
 """
 
 from collections.abc import Callable
@@ -12,7 +14,9 @@ from math import inf
 from typing import Final
 
 MAX_SIZE: Final = 16
-"""Largest window. A request then waits for a 32nd of its latency on average."""
+"""Maximum window size. At this size, a request waits on average for 1/32 of an operation's latency
+before its batch starts.
+"""
 MIN_SPACING_S: Final = 0.002
 """Shortest interval between overlapping operations, which bounds their rate."""
 TIMER_SLACK_S: Final = 0.0002
@@ -38,13 +42,21 @@ class RecentMinimum:
 
 
 class Window:
-    """Spaces overlapping operations evenly over their latency."""
+    """Limits the operations in flight, and spaces their starts evenly over one
+    operation's latency.
+    """
 
     def __init__(self, now: Callable[[], float], wake_in: Callable[[float], None]) -> None:
-        """`wake_in` schedules a loop iteration, in which the owner asks `is_open` again."""
+        """Create a window of size 1.
+
+        `wake_in` schedules a loop iteration after a delay. In that iteration, the code that uses
+        the window must call `is_open` again.
+        """
         self._now, self._wake_in = now, wake_in
         self.size = 1
-        """The number of operations that fit into one latency. At 1, no operations overlap."""
+        """The number of operations that may start within one operation's latency. At 1, none
+        overlap.
+        """
         self._latency_s = 0.0
         self._next_at = -inf
         self._has_timer = False

@@ -1,4 +1,4 @@
-"""Users, roles, credentials and the access mode: the replicated state and its queries.
+"""Users, roles, credentials and the access control mode: the replicated state and its queries.
 
 The queries are pure and ignore the mode. Their callers enforce the answer if the mode is ON, and
 report it if the mode is DRY_RUN.
@@ -43,7 +43,10 @@ _ETCD_NAMES: Final = {role: name for name, role in _ETCD_ROLES.items()}
 
 
 def role_of_etcd(name: str) -> str:
-    """Return the name under which a role of etcd's API is stored, beside any built-in role."""
+    """Return the name under which a role created through etcd's API is stored.
+
+    The name of a built-in role gets the prefix "etcd:", so that both roles can exist.
+    """
     return _ETCD_ROLES.get(name, name)
 
 
@@ -87,7 +90,9 @@ class Credential:
 
     @property
     def proof(self) -> Proof:
-        """What a client presents. It is unique in the store."""
+        """The token digest or certificate name that identifies this credential in the
+        whole store.
+        """
         if self.kind is CredentialKind.COMMON_NAME:
             return CommonName(self.name)
         return self.digest or self.name
@@ -100,7 +105,7 @@ class Credential:
 class User:
     name: str
     user_id: int
-    """The owner of leases, sessions, locks and idempotency keys. IDs are never reused."""
+    """The ID that marks the user's leases, sessions, locks and idempotency keys. Never reused."""
     enabled: bool = True
     roles: tuple[str, ...] = ()
     """The names of the user's roles, sorted."""
@@ -142,10 +147,11 @@ class Owner(NamedTuple):
 
 
 class AuditRecord(NamedTuple):
-    """A command of the last entry that was denied, or was an `AccessCommand`.
+    """The audit record of a denied command, or of an `AccessCommand`, in the last applied entry.
 
     Every node produces the same records, also when it replays its log. A retry that gets a stored
-    result produces none. A denied `AccessCommand` that a dry run lets through produces two.
+    result produces no record. An `AccessCommand` that is denied, but runs because the mode is
+    DRY_RUN, produces two records.
     """
 
     position: int
@@ -160,7 +166,7 @@ class AuditRecord(NamedTuple):
     is_dry_run: bool = False
     """Whether the command ran despite the denial."""
     requirement: Grant | None = None
-    """The missing grant, as in `AccessDenial`."""
+    """The permission that the caller lacks, as in `AccessDenial.requirement`."""
 
 
 _OF_RECOVERY = Rights(
@@ -170,7 +176,10 @@ _RESERVED_NAMES = {caller.credential: caller.user for caller in (RECOVERY, NODE)
 
 
 class Access:
-    """The access state. A snapshot install replaces the object, so get it from the machine."""
+    """The replicated state of access control: users, roles, credentials and the mode.
+
+    Installing a snapshot replaces this object, so get it from the state machine for each use.
+    """
 
     __slots__ = (
         "_by_id",
@@ -216,7 +225,7 @@ class Access:
     # A caller can be cached for the life of a connection, because `rights` judges it again.
 
     def by_certificate(self, names: Iterable[str | CommonName]) -> Caller | None:
-        """Return the caller for the first of a verified certificate's names that a user has."""
+        """Return the caller for the first name in a verified certificate that belongs to a user."""
         return next(filter(None, map(self._by_proof.get, names)), None)
 
     def by_proof(self, proof: Proof) -> Caller | None:
@@ -236,14 +245,17 @@ class Access:
         return self.logins.get(digest)
 
     def holder(self, secret: bytes | str) -> Caller | None:
-        """Return the caller that has a digest or a name, as a login or as any credential."""
+        """Return the caller that a token digest or certificate name identifies, or None.
+
+        Unlike `by_proof`, this method also finds the tokens of logins.
+        """
         if isinstance(secret, str):
             return self.by_certificate((CommonName(secret), secret))
         login = self.login(secret)
         return self.by_proof(secret) if login is None else login.caller
 
     def owner(self, user_id: int) -> Owner:
-        """Return the user that has or had an ID."""
+        """Return the user with this ID, even if that user has been removed."""
         name = self._names.get(user_id) or _RESERVED_NAMES.get(user_id)
         if name is None:
             name = self.removed_users.get(user_id, f"(user {user_id})")
@@ -265,7 +277,11 @@ class Access:
     def denial(
         self, caller: Caller, requirement: Grant | None, now_unix_ms: int = 0
     ) -> AccessDenial | None:
-        """Check a read, a watch or an operator's call. None requires only a valid caller."""
+        """Return why the caller may not make a read, a watch or an operator's call, or None.
+
+        `requirement` is the permission that the call needs. If it is None, any valid caller is
+        allowed.
+        """
         rights = self.rights(caller, now_unix_ms)
         if rights is None:
             return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
@@ -288,9 +304,11 @@ class Access:
         return BUILT_IN_ROLES.get("admin" if role == ROOT else role) or self.roles.get(role, ())
 
     def as_node(self, command: BareCommand) -> Command:
-        """Wrap a node's own `SessionOpen`, `SessionClose`, `Resolve` or `Release`, if necessary.
+        """Wrap a command that the node itself issues in `As(NODE, ...)`, if that is necessary.
 
-        Call this for each attempt. Wrapping begins with the first user, before the mode can be ON.
+        The command is a `SessionOpen`, `SessionClose`, `Resolve` or `Release`. Call this method
+        again for each attempt. Commands are wrapped from the first change to access control on,
+        such as adding the first user, so wrapping begins before the mode can be ON.
         """
         return As(NODE, command) if self.revision else command
 
@@ -332,6 +350,6 @@ class Access:
                 self.token_deadlines.forget(credential_id)
 
     def end_change(self) -> None:
-        """Count a change, and drop everything that was derived from the old state."""
+        """Increment the access revision, and clear the cached rights, which may now be stale."""
         self.revision += 1
         self._rights, self._edges = {}, {}

@@ -64,7 +64,7 @@ class _RefusedError(Exception):
 
 
 def deadline_of(token: Credential, context: ApplyContext) -> int:
-    """Return the cluster time at which a token has certainly lived its whole lifetime."""
+    """Return the cluster time by which a token's whole lifetime has certainly elapsed."""
     return _after(context.cluster_time_ms, token.expires_unix_ms - token.created_unix_ms)
 
 
@@ -128,7 +128,8 @@ def change_logins(
 def remove_expired_tokens(access: Access, context: ApplyContext) -> None:
     """Remove a bounded number of tokens that expired long ago.
 
-    No lockout check is needed, because that check ignores expired tokens.
+    This cannot lock out the last administrator, because the LOCKOUT check already ignores expired
+    tokens.
     """
     deadlines, now_ms, has_removed = access.token_deadlines, context.cluster_time_ms, False
     for token_id in list(islice(deadlines.due(now_ms), REMOVED_TOKENS_PER_ENTRY)):
@@ -155,7 +156,7 @@ def ordered(grants: Iterable[Grant]) -> tuple[Grant, ...]:
 
 
 class _Draft:
-    """The changes of one command. None stands for a user or role that is deleted."""
+    """The staged changes of one command. A deleted user or role is staged as None."""
 
     def __init__(self, access: Access, context: ApplyContext) -> None:
         self._access, self._context = access, context
@@ -333,7 +334,12 @@ class _Draft:
         self._users[user.name] = replace(user, credentials=credentials)
 
     def _without_expired(self, user: User, added: list[Credential]) -> User:
-        """Remove the expired tokens that give way to new credentials."""
+        """Return the user without the expired tokens that adding the new credentials removes.
+
+        Adding a token removes the tokens that have expired by both the wall clock and cluster time.
+        If the user would still have too many credentials, further expired tokens are removed,
+        earliest first.
+        """
         tokens = (each for each in user.credentials if each.is_expired(self._unix_ms))
         expired = [each.credential_id for each in sorted(tokens, key=lambda it: it.expires_unix_ms)]
         if any(each.kind is CredentialKind.TOKEN for each in added):

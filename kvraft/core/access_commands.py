@@ -40,12 +40,12 @@ class Mode(IntEnum):
     OFF = 1
     """Everything is allowed. A command that names a valid caller is still attributed to it."""
     DRY_RUN = 2
-    """Like OFF, but each command that ON would refuse is reported in `StateMachine.audit`."""
+    """Like OFF, but each command that mode ON would refuse is reported in `StateMachine.audit`."""
     ON = 3
 
 
 class Verb(IntEnum):
-    """What a grant allows. Only ADMIN implies other verbs."""
+    """The kind of operation that a `Grant` allows. Only ADMIN implies other verbs."""
 
     READ = 1
     """Read and watch keys, and use them in conditions."""
@@ -64,9 +64,10 @@ class Verb(IntEnum):
 
 
 class Grant(NamedTuple):
-    """A verb on the keys or lock names with start <= name < end. `end=None` means no upper bound.
+    """Permission to use a verb, such as READ, on the keys or lock names with start <= name < end.
 
-    The same type states what a request needs. Adjacent and overlapping grants add up.
+    `end=None` means no upper bound. This type also describes the permission that a request needs.
+    Adjacent and overlapping grants combine to cover a larger range.
     """
 
     verb: Verb
@@ -94,13 +95,15 @@ class Caller(NamedTuple):
 
 
 ANONYMOUS: Final = Caller("", 0)
-"""A client without a valid credential. Its commands are treated like unwrapped commands, except
-that it may not send those that nodes propose.
+"""A client without a valid credential. Its commands are treated like commands without an `As`
+wrapper, except that it may not send the commands that are reserved for nodes.
 """
 RECOVERY: Final = Caller("(recovery)", -1)
 """The bearer of a node's recovery token, who has ADMIN. The node has checked the token."""
 NODE: Final = Caller("(node)", -2)
-"""A node that manages its own sessions, or releases the lock request of a disconnected client."""
+"""The caller that a node uses to manage its own sessions, or to release the lock request of a
+disconnected client.
+"""
 
 ROOT: Final = "root"
 """etcd's name for the administrator and for its role. The role always confers ADMIN, and users can
@@ -146,7 +149,10 @@ class AddEtcdUser:
 
 @value
 class ChangeUser:
-    """Change a user atomically. Removals come first. Adding what the user has is no error.
+    """Change a user atomically.
+
+    Removals are applied before additions. Adding a role or certificate name that the user already
+    has is not an error.
 
     The errors are USER_NOT_FOUND, ROLE_NOT_GRANTED (for `revoke_roles`), CREDENTIAL_NOT_FOUND (for
     `remove_certificates`), ROLE_NOT_FOUND (for `grant_roles`) and CREDENTIAL_EXISTS.
@@ -168,8 +174,8 @@ class ChangeUser:
 class GrantEtcdRole:
     """Give a user the role that etcd's API calls `role`: see `access.role_of_etcd`.
 
-    `operator` is the built-in role unless that API has added a role of this name. The errors are
-    USER_NOT_FOUND and ROLE_NOT_FOUND.
+    The name `operator` means the built-in role, unless a role of that name has been added through
+    etcd's API. The errors are USER_NOT_FOUND and ROLE_NOT_FOUND.
     """
 
     user: str
@@ -208,18 +214,23 @@ class AddToken:
     expires_unix_ms: int = 0
     """The wall-clock time from which the token is invalid, or 0 for never.
 
-    Cluster time would extend a token by every outage, and a restore would revive it. The node that
-    receives a request therefore checks the expiry with its own clock, and `apply` does not.
+    The expiry is not in cluster time, because every outage would then extend the token's life, and
+    a restore would revive the token. The node that receives a request therefore checks the expiry
+    with its own clock, and `apply` does not check it.
 
     From cluster version 6 on, a token is removed once it has expired by both the wall clock and
-    cluster time: when its user gets another token, or else after `EXPIRED_TOKEN_MS`. At the limit
-    of credentials, the token that expired first by the wall clock gives way to a new credential.
+    cluster time: when its user gets another token, or else after `EXPIRED_TOKEN_MS`. If a user has
+    the maximum number of credentials, a new credential replaces the token that expired first by the
+    wall clock.
     """
 
 
 @value
 class CreateToken:
-    """Add a token with a relative lifetime, so that a retry is identical. See `TokenResult`."""
+    """Add a token with a TTL instead of an expiry time, so that a retry sends the same command.
+
+    The result is a `TokenResult`.
+    """
 
     user: str
     digest: bytes = field(repr=False)
@@ -268,16 +279,18 @@ class DeleteRole:
 
 @value
 class SetAccess:
-    """Set the mode, starting with the next command of the same entry.
+    """Set the access control mode, which takes effect with the next command of the same entry.
 
     Switching to ON is rejected with LOCKOUT unless the caller is valid and has ADMIN.
     """
 
     mode: Mode
     for_root: bool = False
-    """Whether to check the user `root` instead of the caller, like etcd, whose clients switch on
-    anonymously. The errors are then USER_NOT_FOUND, ROLE_NOT_GRANTED if that user lacks ADMIN, and
-    LOCKOUT if it is disabled or has no credential.
+    """Whether the lockout check applies to the user `root` instead of the caller.
+
+    etcd checks `root` too, because its clients enable authentication without logging in. The errors
+    are then USER_NOT_FOUND, ROLE_NOT_GRANTED if `root` lacks ADMIN, and LOCKOUT if `root` is
+    disabled or has no credential.
     """
 
 
@@ -316,11 +329,14 @@ class SetLeaseQuota:
 
 @value
 class AddLogin:
-    """Add a token that stands for the caller's password, and ends with it at the latest.
+    """Add a login: a token that can be used instead of the caller's password.
 
-    The command removes the user's oldest logins if they have expired or the user has too many. The
-    errors are UNAUTHENTICATED, in every mode, unless the caller's credential is a valid password,
-    and CREDENTIAL_EXISTS. Repeating the command changes nothing.
+    The login ends at the latest when the password is changed or removed. The command removes the
+    user's oldest logins if they have expired or the user has too many. Repeating the command
+    changes nothing.
+
+    The errors are CREDENTIAL_EXISTS, and UNAUTHENTICATED unless the caller's credential is a valid
+    password. The second check applies in every access control mode.
     """
 
     digest: bytes = field(repr=False)

@@ -75,7 +75,10 @@ class AccessControl:
         return result
 
     def _leave_leases(self, removed: User) -> AccessResult:
-        """Keep the names of the removed users that have leases, and return a user's leases."""
+        """Return the result of deleting a user, which lists the leases that the user leaves behind.
+
+        The name of a removed user is remembered for as long as that user has leases.
+        """
         access, leases_of = self._access, self._leases.owners.leases_of
         names = access.removed_users | {removed.user_id: removed.name}
         access.removed_users = {it: name for it, name in names.items() if leases_of(it)}
@@ -114,7 +117,8 @@ class AccessControl:
     def separate_ids(self, cluster_id: int) -> None:
         """In a restored cluster, skip the user and token IDs that other clusters may have issued.
 
-        That includes a cluster that release 0.4 restored, and another restore of the same backup.
+        These clusters include any other cluster that was restored from the same backup, by this
+        release or by release 0.4.
         """
         chosen = cluster_id % RESTORED_ID_RANGES
         self._access.next_id += REVISION_LEAP + chosen * RESTORED_ID_RANGES

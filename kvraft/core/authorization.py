@@ -106,8 +106,10 @@ from kvraft.core.versions import LIFE_CYCLES_SINCE
 PROPOSED_BY_NODES: Final = frozenset(
     {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, SetDefaults, Upgrade}
 )
-"""The only commands that need no caller while the mode is ON. Nodes must therefore check a
-client's right before they submit one for it. Other commands of nodes use `Access.as_node`.
+"""The only commands that need no caller while access control is on.
+
+`apply` checks no rights for them, so a node must check a client's rights itself before it submits
+one of them for that client. Nodes wrap their other commands with `Access.as_node`.
 """
 
 _OF_NODE = Rights(NODE.user, NODE.credential, compile_grants(()))
@@ -128,7 +130,7 @@ def _forbidden(why: str) -> _DeniedError:
 
 
 class Authorizer:
-    """Checks one command at a time. The attributes describe the last check."""
+    """Checks whether a caller may run a command. The attributes describe the latest check."""
 
     __slots__ = (
         "_access",
@@ -162,7 +164,10 @@ class Authorizer:
         self._keys_left = 0
 
     def denial(self, command: Command) -> AccessDenial | None:
-        """Return why the mode ON refuses a command, or None. The state does not change."""
+        """Return why access control would refuse a command in the mode ON, or None.
+
+        The replicated state does not change.
+        """
         self.is_blind, self.claims, self._checked_leases, self.session_owner = False, (), (), 0
         self.skipped = ()
         if not isinstance(command, As):
@@ -181,9 +186,10 @@ class Authorizer:
         return None
 
     def plain_write(self, wrapper: As) -> Rights | None:
-        """Return the caller's rights if the most common request is plainly allowed, else None.
+        """Return the caller's rights if a quick check allows the request; otherwise None.
 
-        This is a fast path for a write with a request ID, to one key that the caller may also read.
+        This is a fast path for the most common request: a write with a request ID, to one key that
+        the caller may also read. None is not a denial, and means that the full check is needed.
         """
         request = wrapper.command
         if request.__class__ is not Request or request.condition is not None or request.fences:
@@ -271,7 +277,9 @@ class Authorizer:
             self.claims += ((leases.owners, lease_id, (rights.user_id, 0)),)
 
     def renewals(self, command: RenewLeases) -> None:
-        """Check each lease by itself, so that a forbidden one costs the others nothing."""
+        """Check each lease separately, so that a denied lease does not block the others'
+        renewal.
+        """
         if self.rights.is_admin:
             return
         leases, left, skipped = self._leases, RENEWAL_CHECKED_KEYS, set()
@@ -391,7 +399,11 @@ def _etcd_txn(check: Authorizer, txn: EtcdTxn) -> None:
 
 
 def _etcd_put(check: Authorizer, put: EtcdPut) -> None:
-    """Invariants test the value that `ignore_value` keeps, so the outcome depends on that value."""
+    """Require WRITE on the key, and also READ with `prev_kv` or `ignore_value`.
+
+    `ignore_value` needs READ because invariants test the value that is kept, so the put's outcome
+    reveals something about that value.
+    """
     check.write(put.key, put.lease_id, reads=put.prev_kv or put.ignore_value)
 
 
@@ -449,7 +461,7 @@ RULES: Final[dict[type, Rule]] = {
     ),
     **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster, SetDefaults), _never),
 }
-"""The rule for each command and transaction operation of a user."""
+"""The authorization check for each type of command or transaction operation that users send."""
 
 _NODE_RULES: Final[dict[type, Rule]] = {
     SessionOpen: _anybody,

@@ -338,7 +338,8 @@ class Release:
 class GuardPrefix:
     """Allow only the exclusive holder of a lock to modify keys under a prefix.
 
-    `lock` is the lock's name. With `per_key`, each key instead needs the lock named like that key.
+    `lock` is the lock's name. With `per_key`, each key instead requires the lock whose name equals
+    that key.
     """
 
     prefix: bytes
@@ -434,12 +435,16 @@ class Replacement:
     new: str
     address: str
     is_forced: bool = False
-    """Whether a healthy `old` is removed even while another voter is unreachable."""
+    """Whether the member `old` is removed even if it is healthy and another voter is
+    unreachable.
+    """
 
 
 @value
 class Removal:
-    """A former member, remembered so that a repeated request is told apart from a typing error."""
+    """A former member, remembered to distinguish a repeated removal request from a
+    mistyped name.
+    """
 
     name: str
     replaced_by: str = ""
@@ -515,7 +520,9 @@ class RaiseRevision:
 
 @value
 class SetDefaults:
-    """Replicate the defaults that the leader has derived from the members' settings and memory."""
+    """Replicate the default limits that the leader has derived from members' settings and
+    memory.
+    """
 
     history_bytes: int
 
@@ -577,12 +584,15 @@ BareCommand = (
 
 @value
 class As:
-    """A command with its caller. `authorization` states what `apply` checks. Needs version 5.
+    """A command together with the authenticated caller that sent it. Needs cluster version 5.
 
-    Only nodes create this wrapper. Wrap whenever the client has a valid credential, in any mode: a
-    command that is in flight when the mode becomes ON then succeeds. An unwrapped command gets
-    UNAUTHENTICATED instead. No denial is stored or uses up a request ID, so the node may wrap that
-    command and submit it again. A retry finds its stored result with or without the wrapper.
+    `authorization` describes the checks that `apply` makes. Only nodes create this wrapper.
+
+    Wrap a command whenever the client has a valid credential, in any access control mode. A command
+    that is in flight when the mode becomes ON then succeeds, whereas an unwrapped command gets
+    UNAUTHENTICATED. A denial is not stored and does not use up the request ID, so the node may wrap
+    a denied command and submit it again. A retry finds its stored result with or without the
+    wrapper.
     """
 
     caller: Caller
@@ -606,7 +616,9 @@ class Entry:
     stamp_ms: int | None
     commands: tuple[Command, ...]
     unix_ms: int = 0
-    """The leader's wall-clock time, or 0. It never measures a duration, and needs version 5."""
+    """The leader's wall-clock time, or 0. Needs cluster version 5. Never used to measure
+    durations.
+    """
 
 
 # -- Codecs for the parts of commands
@@ -897,7 +909,10 @@ def encode_command(command: Command) -> bytes:
 
 
 def encode_known(command: Command) -> tuple[bytes, Command]:
-    """Encode a command. Also return the command with its hash, so the leader need not decode it."""
+    """Return a command's encoding, and the command with its request hash filled in.
+
+    The leader can use the returned command directly, instead of decoding the bytes.
+    """
     try:
         if command.__class__ is As:
             caller, in_node_session = command.caller, command.in_node_session

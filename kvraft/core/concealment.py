@@ -1,4 +1,4 @@
-"""Removes from a result what the caller may not read. It applies only while the mode is ON."""
+"""Removes from a result the data that the caller may not read, while access control is on."""
 
 from dataclasses import replace
 
@@ -53,14 +53,17 @@ def of_blind_write(result: Result, rights: Rights) -> Result:
 
 
 def of_deadlock(refused: Refused, rights: Rights) -> Refused:
-    """Conceal the cycle of a deadlock, which can include any lock and owner."""
+    """Remove the cycle from a deadlock error, because the cycle can name any lock and any owner."""
     if rights.allows(Verb.SEE) or rights.allows(Verb.LOCK):
         return refused
     return Refused(refused.reason, f"the lock request would close a cycle of waiters; {_HIDDEN}")
 
 
 def of_outcome(resolved: Resolved, rights: Rights) -> Resolved | Refused:
-    """Conceal a stored result, which may be older than the caller's present rights."""
+    """Remove from a stored result the data that the caller may not read now.
+
+    The caller's rights may have changed since the result was stored.
+    """
     result = resolved.result
     if result is None or rights.allows(Verb.READ):
         return resolved

@@ -266,10 +266,13 @@ class Outcomes:
     def of_key(
         self, key: bytes, user_id: int = 0, request_hash: bytes = b""
     ) -> StoredOutcome | None:
-        """Return the user's result for a key, or else a result that was stored without a user.
+        """Return the stored result for a user's idempotency key, or None.
+
+        If the user has no result for the key, a result that was stored without a user is returned.
 
         A request without a user may be the retry of any user's request, because access control can
-        be switched off in between. It finds the result with its hash, or else the oldest result.
+        be switched off between the attempts. Unless a result was stored without a user, such a
+        request gets the result that matches `request_hash`, or else the key's oldest result.
         """
         number = self._numbers.get(key)
         if key in self._owned and (user_id or number is None):
@@ -336,7 +339,11 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 class Deduplication:
-    """In all methods, `user_id` selects the idempotency keys. It is 0 without a user."""
+    """Deduplicates retried mutations, using sessions and stored results.
+
+    Each user has its own idempotency keys. In all methods, `user_id` selects the user, and is 0 for
+    a request without a user.
+    """
 
     __slots__ = ("outcomes", "sessions")
 

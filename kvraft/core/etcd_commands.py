@@ -44,7 +44,7 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
 
 @value
 class EtcdPut:
-    """Write a key. Alone or in a transaction, it counts as one touched entry.
+    """Write a key. The put counts as one key toward `touched_entries`, also in a transaction.
 
     The errors are, in this order: LEASE_NOT_FOUND (also for a negative ID); KEY_NOT_FOUND if an
     `ignore_` option is set and the key is absent; then the other errors of `Put`.
@@ -66,7 +66,7 @@ class EtcdPut:
 class EtcdDelete:
     """Delete a key like `Delete`, or a range like `DeleteRange`.
 
-    From cluster version 6 on, deleted keys do not count as touched entries.
+    From cluster version 6 on, deleted keys do not count toward the limit `touched_entries`.
     """
 
     key: bytes

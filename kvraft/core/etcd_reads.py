@@ -1,4 +1,4 @@
-"""Reads of ranges at a past point, and the parts of an etcd reply that a result omits.
+"""Reads key ranges at a past revision, and the data of etcd replies that results do not hold.
 
 These reads take the present keys and undo the later events. A reply to a command can therefore be
 completed on any node that has applied the command, as long as the history holds the events from the
@@ -47,16 +47,16 @@ def future(revision: int, present: int) -> Refused:
 
 
 class Step(NamedTuple):
-    """One operation that a command ran."""
+    """One operation that an etcd command executed, such as a put inside a transaction."""
 
     operation: EtcdOperation
     outcome: int
-    """The operation's number in `EtcdResult.outcomes`."""
+    """The operation's entry in `EtcdResult.outcomes`, such as its number of deleted keys."""
     point: HistoryPoint
     """The state that the operation saw. For an `EtcdRange`, pass it to `RangeRead`."""
     revision: int
-    """The store's revision just after the operation, which etcd reports in the inner header. For a
-    transaction, this is the revision before its operations.
+    """The store's revision just after the operation. etcd reports it in the header of the
+    operation's own response. For a transaction, this is the revision before its operations.
     """
 
 
@@ -81,7 +81,9 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
 
 
 class RangeRead:
-    """Reads a range at one point, in ascending key order, through `StateMachine.read_range`.
+    """Reads a key range as it was at one point in the history, in ascending key order.
+
+    Call it through `StateMachine.read_range`.
 
     Between two calls, the state may change or be replaced by a snapshot. The work is proportional
     to the keys that are returned and the events since the point, but not to the size of the range.
@@ -117,13 +119,13 @@ class RangeRead:
         return self._rows(live, limit) if limit else []
 
     def _is_unchanged_key(self, live: Keyspace) -> bool:
-        """Return whether the range is one existing key that no unseen event has changed."""
+        """Return whether the range is one existing key with no more events to undo."""
         record = live.get(self._start)
         is_old = record is not None and record[2] <= self._seen.revision
         return is_old and self._end == self._start + b"\0"
 
     def _undo(self, history: History, present: int) -> None:
-        """Take note of some further events."""
+        """Read the next batch of later events, and save the earlier records of the range's keys."""
         start, end, before = self._start, self._end, self._before
         events, last = history.since(self._seen, RANGE_READ_EVENTS, (start, end))
         gone = []
@@ -156,8 +158,9 @@ class RangeRead:
 class PageRead:
     """Reads one page of kvraft's own API at a past revision, through `StateMachine.read_past`.
 
-    A `RangeRead` undoes all events of its range before it returns a row. A page therefore reads its
-    range in windows, the first of which has only as many present keys as the page needs.
+    A `RangeRead` undoes all events of its range before it returns a row, which is slow for a large
+    range. This class therefore splits the range into windows, and reads them one at a time. The
+    first window covers only as many currently existing keys as the page needs.
     """
 
     def __init__(

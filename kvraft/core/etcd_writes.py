@@ -89,7 +89,7 @@ def _delete(plan: Plan, command: EtcdDelete) -> int | Refused:
 
 
 def written_bytes(plan: Plan, version: int) -> int:
-    """Return the size that a plan's steps will have in the history."""
+    """Return the number of bytes that a plan's changes will occupy in the history."""
     return sum([event_bytes(key, new, old, version) for key, new, old, _ in plan.steps])
 
 

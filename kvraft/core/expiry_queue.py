@@ -6,7 +6,7 @@ from sortedcontainers import SortedList
 
 
 class ExpiryQueue:
-    """Lease IDs in the order of their deadlines, and within a deadline in their own order.
+    """Lease IDs, sorted by deadline and then by ID.
 
     The leases that one log entry renews mostly share their deadline. Only the distinct deadlines
     are kept sorted, so a renewal usually just moves an ID from one set to another.
@@ -17,7 +17,9 @@ class ExpiryQueue:
     def __init__(self) -> None:
         self._deadlines = SortedList()
         self._by_deadline: dict[int, int | set[int]] = {}
-        """A single ID has no set, which would take as much memory as the rest of its lease."""
+        """The lease IDs for each deadline. A single ID is stored without a set, because the set
+        would take as much memory as the rest of the lease.
+        """
 
     def add(self, deadline_ms: int, lease_id: int) -> None:
         found = self._by_deadline.get(deadline_ms)

@@ -72,8 +72,8 @@ class Section(IntEnum):
     """Finished lock requests, sorted by the time at which they are forgotten and then by ID."""
     GUARDS = 14
     ACCESS = 15
-    """The mode, roles and users. This section and all up to END are omitted while they are empty,
-    so a state of an older cluster version keeps its encoding.
+    """The access control mode, roles and users. This section and the following ones, except END,
+    are omitted while they are empty, so a state of an older cluster version keeps its encoding.
     """
     LEASE_OWNERS = 16
     SESSION_OWNERS = 17
@@ -109,8 +109,10 @@ LIMITS_WITH_DEFAULTS = 5
 HISTORY_WITH_FLOOR = 2
 """Format version of the HISTORY section if it includes the compaction floor of etcd's API."""
 HISTORY_WITH_ORIGINS = 3
-"""Format version of the HISTORY section if any event has a user or a wall-clock time. The head
-always includes the floor, and each event begins with an `ORIGIN` and the user's name.
+"""Format version of the HISTORY section if any event has a user or a wall-clock time.
+
+The section's header then always includes the compaction floor, and each event begins with an
+`ORIGIN` struct and the user's name.
 """
 KEY_OUTCOMES_WITH_USERS = 2
 """Format version of the KEY_OUTCOMES section if each result begins with a user ID."""
@@ -121,7 +123,7 @@ COUNTERS = Struct("<8q")
 CLUSTER = Struct("<qH")  # cluster_id, cluster version
 LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, origin
 IMPLICIT, OF_ETCD = 1, 2
-"""The origins of a lease other than a plain grant: a write with a TTL, and `EtcdLeaseGrant`."""
+"""How a lease was created, if not by a plain grant: by a write with a TTL, or `EtcdLeaseGrant`."""
 KEY = Struct("<HIqqqq")  # a key: key and value sizes, create and mod revisions, version, lease ID
 SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
 SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, result size

@@ -26,8 +26,8 @@ from kvraft.core.versions import LONG_HISTORY_SINCE
 EVENT_BYTES = 200
 """Estimated memory overhead per event, excluding its key and values."""
 TRIM_SHARE = 4
-"""The history is trimmed by a quarter of a limit at a time. In between, its oldest revision stays
-the same, so a watch can restart at the revision that its error has named.
+"""The history is trimmed by a quarter of a limit at a time. Between two trims, its oldest revision
+stays the same, so a compacted watch can restart at the revision named in its error.
 """
 
 
@@ -96,7 +96,9 @@ class Chunk:
         self.revisions = array("q")
         self.times = array("q")
         self.counts, self.totals = array("q"), array("q")
-        """The revisions and the bytes that the history has received, up to each event."""
+        """For each event, the history's running totals of revisions and of bytes, up to
+        that event.
+        """
         # Consecutive events mostly share their user and wall-clock time, so store only changes.
         self._user, self._unix_ms = "", 0
         self._origins = [("", 0)]
@@ -114,7 +116,11 @@ class Chunk:
         return self.size_bytes >= HISTORY_CHUNK_BYTES or len(self.keys) >= HISTORY_CHUNK_EVENTS
 
     def append(self, revision: RevisionFields, event: EventFields, count: int, total: int) -> int:
-        """Append one event after `total` bytes, and return its estimated memory use."""
+        """Append one event, and return its estimated memory use.
+
+        `count` is the history's running total of revisions, including this event's revision.
+        `total` is the running total of bytes before this event.
+        """
         number, time_ms, user, unix_ms = revision
         key, record, before, cause = event
         self.revisions.append(number)
@@ -134,7 +140,10 @@ class Chunk:
         return size
 
     def extend(self, revision: "Revision", events: Sequence[Event], count: int, total: int) -> int:
-        """Append events of one revision after `total` bytes, and return their memory use."""
+        """Append events of one revision, and return their estimated memory use.
+
+        `count` and `total` are the history's running totals, as in `append`.
+        """
         keys, records, befores, causes = zip(*events, strict=True)
         assert all(map(is_not, records, befores)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision.revision,)) * len(keys))
@@ -150,9 +159,10 @@ class Chunk:
         last: tuple[int, int],
         total: int,
     ) -> int:
-        """Append events from a snapshot after `total` bytes, and return their memory use.
+        """Append events from a snapshot, and return their estimated memory use.
 
-        `last` is the revision of the previous event, and the number of revisions up to it.
+        `last` holds the previous event's revision, and the running total of revisions up to that
+        event. `total` is the running total of bytes before the new events.
         """
         revisions, times, origins, causes, keys, befores = zip(*events, strict=True)
         self.revisions.extend(array("q", revisions))
@@ -219,7 +229,10 @@ class Chunk:
     def replacements(
         self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
     ) -> Iterable["Replacement"]:
-        """Return the events with low <= offset < high, or at least those of a range of keys."""
+        """Return the key, previous record and new record of each event with low <= offset < high.
+
+        If a key range `wanted` is given, events outside that range may be left out.
+        """
         keys, befores, records = self.keys, self.befores, self.records
         if wanted is not None:
             found = self.offsets_of(*wanted)
@@ -297,7 +310,9 @@ class Revision(NamedTuple):
 
 
 class HistoryPoint(NamedTuple):
-    """The state at a revision, changed by the first `events` events of the next revision."""
+    """A point in the history: after `revision`, and after the first `events` events of the next
+    revision.
+    """
 
     revision: int
     events: int = 0
@@ -339,9 +354,13 @@ class History:
         self.attributed = 0
         """The newest revision whose events have a user or a wall-clock time, or 0."""
         self.is_short = False
-        """Whether the last trim was for lack of space. Only warnings use it; no snapshot has it."""
+        """Whether the last trim was caused by the size limit. Used only for warnings; not in
+        snapshots.
+        """
         self.missed_ms: int | None = None
-        """The cluster time at which a client of this node last needed what a short history lost."""
+        """The cluster time at which a client of this node last needed a revision that had been
+        dropped for lack of space.
+        """
         self._count = self._total = 0  # all revisions and bytes that were ever appended
         self._dropped_count = self._dropped_bytes = 0
         self._new_value_bytes = 0  # kept up only for the cluster versions that count these values
@@ -394,7 +413,10 @@ class History:
     def append_in_steps(
         self, revision: Revision, pieces: Iterable[Sequence[Event]]
     ) -> Iterator[None]:
-        """Append a large revision, and yield after each piece. Only the last step has an effect."""
+        """Append a large revision, and yield after each batch of events.
+
+        The revision becomes visible only in the last step.
+        """
         chunks: list[Chunk] = []
         total, end = self._total, self._end
         for piece in pieces:
@@ -440,7 +462,9 @@ class History:
         return chunk, offset
 
     def finish_loading(self, current_bytes: int) -> None:
-        """Count the size of the current values that the loaded events have written."""
+        """Add the size of the current values that the loaded events wrote to the history's byte
+        count.
+        """
         self._new_value_bytes += current_bytes
 
     def _open_chunk(self) -> Chunk:
@@ -499,7 +523,10 @@ class History:
         return now_ms - chunk.times[self._first - chunk.first] > ms
 
     def _position_reaching(self, column: Callable[[Chunk], Sequence[int]], value: int) -> int:
-        """Return the position of the first event with at least `value` in an ascending column."""
+        """Return the position of the first event whose entry in `column` is at least `value`.
+
+        `column` selects one of a chunk's per-event arrays, whose values must be ascending.
+        """
         index = bisect_left(self._chunks, value, key=lambda chunk: column(chunk)[-1])
         if index == len(self._chunks):
             return self._end
@@ -550,12 +577,13 @@ class History:
     def since(
         self, point: HistoryPoint, count: int, keys: tuple[bytes, bytes | None] | None = None
     ) -> tuple[Iterator[Replacement], HistoryPoint | None]:
-        """Return the events after a retained point: `count` events, and the rest of a revision
-        unless that is large.
+        """Return the events after a point that the history still holds, and the point after them.
 
-        Also return the point after these events, or None if at most `count` are left.
-        With `keys`, most events outside that range are left out, and only each key's own events
-        stay in order.
+        The result has `count` events, plus the rest of the last event's revision unless that
+        revision is large. The returned point is None if at most `count` events were left.
+
+        If the range `keys` is given, most events outside that range are left out, and events stay
+        in order only within each key.
         """
         first = self._position_behind(point.revision) + point.events
         end, last = self._end, None

@@ -15,7 +15,7 @@ SEARCHED_EVENTS: Final = 16_384
 SCANNED_EVENTS: Final = 4_096
 """Number of events that one step of a scan adds to the index by key (about 2 ms)."""
 LOOKUP_EVENTS: Final = 8
-"""Looking up a range in a chunk's index takes as long as indexing this many events."""
+"""Cost of looking up a range in a chunk's index, as the number of events indexed in that time."""
 
 # -- Forwards, for a watch
 # All watches share each chunk's index by key. Only the first watch that needs a chunk passes over
@@ -23,20 +23,22 @@ LOOKUP_EVENTS: Final = 8
 
 
 class Scan(NamedTuple):
-    """One step of a scan."""
+    """The result of one step of a forward scan through the history."""
 
     revisions: Iterator[Revision]
-    """The revisions with matching events, oldest first, and without their other events. The
-    iterator must be used before the state changes.
+    """The revisions with matching events, oldest first. Each holds only its matching events.
+
+    The iterator must be used before the state changes.
     """
     through: int
     """The newest revision that the step covers."""
 
 
 def scan(history: History, start: bytes, end: bytes | None, after: int, newest: int) -> Scan:
-    """Find the events with start <= key < end in the revisions after a retained one.
+    """Find the next events with start <= key < end after the revision `after`, in one step.
 
-    `newest` is the store's revision. A step inside a large revision may only extend the index.
+    The history must still hold all events after `after`. `newest` is the store's revision. Within a
+    large revision, a step may return no events and only extend the index by key.
     """
     chunks, left, has_indexed = history.behind(after)[0], SCANNED_EVENTS, False
     for count, chunk in enumerate(chunks):
@@ -82,7 +84,7 @@ def _matching(
 
 
 class Search(NamedTuple):
-    """One step of a search."""
+    """The result of one step of a backward search through the history."""
 
     changes: Iterator[Revision]
     """The matching events, newest first, each as a revision of its own. The iterator must be used
@@ -95,10 +97,12 @@ class Search(NamedTuple):
 def search(
     history: History, edges: Sequence[bytes], after: int, newest: int, before: bytes = b""
 ) -> Search:
-    """Search the retained revisions with after < revision <= newest, or the newest part of them.
+    """Search the revisions with after < revision <= newest, newest first, with bounded work.
 
-    `edges` are the sorted keys at which the wanted ranges alternately start and end. With the key
-    `before`, the revision `newest` contributes only the events that precede this key's event.
+    Only revisions that the history still holds are searched, and one call may cover only the newest
+    of them. `edges` are the sorted keys at which the wanted ranges alternately start and end. If
+    the key `before` is given, the revision `newest` contributes only the events that precede this
+    key's event.
     """
     if before and not bisect_right(edges, before) & 1:  # the caller may not know of this key
         newest, before = newest - 1, b""

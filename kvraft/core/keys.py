@@ -56,7 +56,10 @@ class Keys:
         return plan
 
     def write(self, plan: Plan, mutation: KeyWrite) -> Result:
-        """Execute a mutation, or raise `Unfinished`. A rejected mutation changes nothing."""
+        """Execute a mutation. A rejected mutation changes nothing.
+
+        Raises `Unfinished` if the mutation is so large that it must be applied in steps.
+        """
         result: Result
         if (planner := PLANNERS.get(mutation.__class__)) is not None:  # type: ignore[arg-type]
             result = planner(plan, mutation)
@@ -76,7 +79,11 @@ class Keys:
         return result
 
     def _concealed(self, refused: Refused) -> Result:
-        """Conceal an error before it is stored, as an outcome query passes it on to the caller."""
+        """Remove from an error the details about keys that the caller may not read.
+
+        This happens before the error is stored, because an outcome query returns the stored error
+        to the caller.
+        """
         blind = self._context.blind
         return concealment.of_blind_write(refused, blind) if blind else refused
 
@@ -136,7 +143,10 @@ class Keys:
         return Removal(self.keyspace, self._leases, cause, step_keys)
 
     def _begin_large(self, plan: LargePlan, command: EtcdWrite) -> Refused:
-        """Raise `Unfinished`, unless the command is rejected for another reason than its size."""
+        """Plan a write that exceeds `touched_entries`, and raise `Unfinished` to apply it in steps.
+
+        If the write is rejected for a reason other than its size, return that error instead.
+        """
         result = plan_etcd(plan, command, self.history, plan.version)
         if isinstance(result, Refused):
             return result
@@ -167,7 +177,10 @@ class Keys:
     def remove_large(
         self, removal: Removal, events: CommandEvents, put_bytes: int = 0
     ) -> Steps[Revision]:
-        """Remove the collected keys. Call `end_large_revision` before the next pause."""
+        """Delete the keys that `removal` has collected, in steps, and return the new revision.
+
+        After the last step, the caller must call `end_large_revision` before it yields again.
+        """
         context, limits = self._context, self._context.limits
         revision = Revision(
             context.revision + 1, context.cluster_time_ms, events, context.user, context.unix_ms

@@ -170,9 +170,9 @@ class TableView(Generic[K, V]):
 
 
 class Owners(Table[int, tuple[int, int]]):
-    """The owners of leases, sessions or lock requests: a user ID and a credential ID, by ID.
+    """Maps the ID of a lease, session or lock request to its owner's user ID and credential ID.
 
-    Only lock requests record the credential. An item that was made without a user has no record.
+    Only lock requests record the credential. An item that was created without a user has no record.
     """
 
     __slots__ = ()
@@ -226,7 +226,9 @@ class Keyspace(Table[bytes, Record]):
         self._records[key] = record
 
     def load(self, keys: list[bytes], records: list[Record], size_bytes: int) -> None:
-        """Add new keys from a snapshot faster than `put` does. The table must have no view."""
+        """Add new keys from a snapshot, faster than `put` does. The table must have no
+        open view.
+        """
         self._records.update(zip(keys, records, strict=True))
         self._keys.update(keys)
         self.size_bytes += size_bytes

@@ -1,5 +1,7 @@
-"""The events of a large revision. They are created on demand, because all of them together would
-take seconds to create, and more memory than a full node has.
+"""The events of a revision that changes very many keys.
+
+The events are created on demand, because creating all of them at once would take seconds, and more
+memory than a full node has left.
 """
 
 from bisect import bisect_left
@@ -44,12 +46,12 @@ class Deleted:
 
 
 class Part(NamedTuple):
-    """Consecutive events, given by their offsets in some source."""
+    """A run of consecutive events, each created on demand by calling `event` with an offset."""
 
     event: Callable[[int], Event]
     offsets: Sequence[int]
     records: Sequence[Record | None] | None = None
-    """The new record at each offset of the source; None if all events are deletions."""
+    """The new record of the event at each offset; None if all events are deletions."""
 
     def only(self, *, puts: bool) -> "Part":
         """Return only the puts, or only the deletions."""
@@ -60,7 +62,7 @@ class Part(NamedTuple):
 
 
 class LargeEvents(Sequence[Event]):
-    """A sequence of events that equals the tuple of the same events."""
+    """A sequence of events that are created on demand. It equals a tuple of the same events."""
 
     def __init__(self, parts: Iterable[Part]) -> None:
         self.parts = [part for part in parts if part.offsets]
@@ -85,7 +87,7 @@ class LargeEvents(Sequence[Event]):
     __hash__ = None  # type: ignore[assignment]
 
     def starting_at(self, first: int) -> Iterator[Event]:
-        """Iterate over all events but the `first` ones, without creating those."""
+        """Iterate over the events from index `first` on, without creating the earlier ones."""
         pieces = []
         for event, offsets, _ in self.parts:
             if first < len(offsets):
@@ -102,7 +104,11 @@ class CommandEvents(LargeEvents):
     """The events of a large command that was just applied: its deletions, and a few puts."""
 
     def __init__(self, deleted: Deleted, puts: Sequence[Event], order: list[range | int]) -> None:
-        """`order` lists the events by offset: ranges for `deleted`, and numbers for `puts`."""
+        """Combine a command's deletions and puts into one sequence of events.
+
+        `order` gives the execution order. Each item is a range of offsets in `deleted`, or one
+        offset in `puts`.
+        """
         self.deleted, self._puts, self._order = deleted, puts, order
         self._written = [put.record for put in puts]
         self._put_keys = sorted([put.key for put in puts])

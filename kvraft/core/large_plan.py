@@ -1,4 +1,4 @@
-"""Plans a write of etcd's API without visiting the keys that it deletes."""
+"""Plans a large write of etcd's API without visiting the keys that it deletes."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
@@ -11,19 +11,23 @@ from kvraft.core.writes import Plan
 
 
 class LargePlan(Plan):
-    """`steps` holds only the puts. Deleted keys are noted by their ranks, which are their positions
-    in the keyspace. A valid command never puts a key that it deletes.
+    """The pending changes of a write that deletes too many keys to list them one by one.
+
+    `steps` holds only the puts. Deleted keys are recorded as ranges of ranks; a key's rank is its
+    position in the sorted keyspace. A valid command never puts a key that it deletes.
     """
 
     def __init__(self, like: Plan) -> None:
-        """Start again with an empty plan for the same command."""
+        """Create an empty plan for the same command and state as the plan `like`."""
         super().__init__(like.keyspace, like.leases, like.invariants, like.limits, like.revision)
         self.guards, self.held, self.cause = like.guards, like.held, like.cause
         self.version = like.version
         self._edges: list[int] = []
-        """The sorted ranks at which deleted keys alternately start and end."""
+        """The sorted ranks at which the ranges of deleted keys alternately start and end."""
         self._order: list[range | int] = []
-        """The events: the ranks of deleted keys, and the offsets of puts in `steps`."""
+        """The events in execution order: ranges of deleted keys' ranks, and offsets of puts in
+        `steps`.
+        """
         self._detached: set[bytes] = set()
 
     def deleted_keys(self) -> Iterator[bytes]:
@@ -80,7 +84,9 @@ class LargePlan(Plan):
         return record
 
     def _detach_deleted(self, lease_id: int) -> None:
-        """Count the room that the earlier deletes have made on a full lease."""
+        """Stop counting the keys that this command has already deleted toward a full
+        lease's limit.
+        """
         for key in self.leases.attached(lease_id):
             if key not in self._detached and self.get(key) is None:
                 self._detached.add(key)

@@ -248,7 +248,7 @@ def _functions(
 
 
 def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
-    """Return a codec that encodes the given fields of a class in order.
+    """Return a codec that encodes a class's fields in the order of the keyword arguments.
 
     `options` names the boolean and optional fields. The first encoded byte has one flag for each,
     starting at the lowest bit. An optional field that is None is omitted, or is 0 if numeric.

@@ -35,8 +35,8 @@ class Lease(NamedTuple):
 
 
 LeaseRecord = tuple[int, int, bytes | None, bool]
-"""A `Lease` as it is stored. The garbage collector stops tracking a plain tuple, but never a named
-one, and would visit every lease in each full collection.
+"""A `Lease` as it is stored: a plain tuple. The garbage collector stops tracking plain tuples, but
+never named tuples, so it would otherwise visit every lease in each full collection.
 """
 
 _OWN_IDS_END = 1 << 48
@@ -85,8 +85,9 @@ class Leases:
         self.table: Table[int, LeaseRecord] = Table()
         self.owners = LeaseOwners()
         self.foreign_keys: Table[bytes, int] = Table()
-        """The keys that a user has attached to another user's lease, with the ID of that lease. A
-        key counts as the owner's again once the owner has written it.
+        """The keys that a user has attached to another user's lease, with the ID of that lease.
+
+        A key leaves this table once the lease's owner writes that key.
         """
         self.granted_count = 0
         self.next_id = next_id
@@ -136,7 +137,11 @@ class Leases:
         return keys if isinstance(keys, SortedList) else sorted(keys)
 
     def samples(self, lease_id: int, edges: Sequence[bytes]) -> Collection[bytes]:
-        """Return enough keys of a live lease to check rights that change only at `edges`."""
+        """Return a sample of a live lease's keys that is sufficient for a permission check.
+
+        `edges` are the keys at which the granted ranges start and end. The permissions are the same
+        for all keys between two edges, so one key from each interval is enough.
+        """
         keys = self.attached(lease_id)
         return samples_of(keys, edges) if isinstance(keys, SortedList) else keys
 
@@ -169,7 +174,9 @@ class Leases:
                 return chosen
 
     def reserve_id(self, lease_id: int) -> None:
-        """Prevent a client-chosen lease ID from being generated, as the client may reuse it."""
+        """Prevent the store from generating a lease ID that a client has chosen, and may choose
+        again.
+        """
         if self.next_id <= lease_id < _OWN_IDS_END:
             self.next_id = lease_id + 1
 
@@ -288,7 +295,7 @@ class Leases:
 
 
 def samples_of(keys: Sequence[bytes], edges: Sequence[bytes]) -> list[bytes]:
-    """Return the first of some sorted keys, and the first from each edge on."""
+    """Return the first of the sorted `keys`, and for each edge the first key at or after it."""
     offsets = {0, *(bisect_left(keys, edge) for edge in edges)}
     return [keys[at] for at in offsets if at < len(keys)]
 

@@ -1,4 +1,7 @@
-"""Grants leases, attaches keys to them, and records their owners. `lifetimes` ends them."""
+"""Grants leases, attaches keys to them, and records their owners.
+
+The module `lifetimes` renews and ends leases.
+"""
 
 from collections.abc import Iterable
 
@@ -34,7 +37,7 @@ class Lessor:
         return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
 
     def grant_for_lock(self, ttl_ms: int) -> int:
-        """Create the lease of a lock request that `refuse_grant` has passed, and return its ID."""
+        """Create the lease for a lock request, and return its ID. Check `refuse_grant` first."""
         lease_id = self._leases.choose_id()
         self._add(lease_id, ttl_ms)
         return lease_id
@@ -55,7 +58,9 @@ class Lessor:
             self._leases.owners.put(lease_id, (self._context.user_id, 0))
 
     def _refuse_growth(self, growth: int) -> Refused | None:
-        """Return an error if more leases would take the present user above its quota."""
+        """Return an error if `growth` more leases would exceed the lease quota of the command's
+        user.
+        """
         user_id = self._context.user_id
         limit = self._access.lease_quotas.get(user_id)
         if limit is None or growth <= 0:
@@ -92,7 +97,7 @@ class Lessor:
                 self._own(lease_id)
 
     def adopt_keys(self, events: Iterable[Event]) -> None:
-        """Count the keys that the present user has written on its own leases as its own."""
+        """Remove from `foreign_keys` the written keys whose lease belongs to the command's user."""
         foreign_keys = self._leases.foreign_keys
         for event in events:
             lease_id = foreign_keys.get(event.key)

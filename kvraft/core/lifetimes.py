@@ -1,4 +1,4 @@
-"""Renews and ends leases and lock requests, which can end each other.
+"""Renews and ends leases and lock requests. Ending a lease can end a request, and vice versa.
 
 When a lease expires or is revoked, its keys are deleted, its lock requests are removed and its
 locks pass to the next waiters. All of this happens in one revision. Ending a large lease raises
@@ -48,7 +48,10 @@ class Lifetimes:
         return RenewalResult(tuple(ttls_ms))
 
     def _renew(self, lease_id: int) -> int:
-        """Renew a lease, and confirm the lock for which it was created. Return its TTL, or 0."""
+        """Renew a lease, and return its TTL, or 0 if the lease does not exist.
+
+        If the lease was created for a lock request, the renewal also confirms that request's grant.
+        """
         if (request_id := self._requests.own_request(lease_id)) is not None:
             self._locks.confirm_request(request_id)
         return self._leases.renew(lease_id, self._context.cluster_time_ms) or 0
@@ -166,7 +169,11 @@ class Lifetimes:
     def _pause_if_large(
         self, lease_id: int, cause: Cause, first: tuple[int, Ending] | None = None
     ) -> None:
-        """Raise `Unfinished` to end a large lease. `first` is a lock request to end before it."""
+        """If a lease has too many keys to delete at once, raise `Unfinished` to end it in steps.
+
+        `first` names a lock request that must end before the lease does, and the reason why it
+        ends.
+        """
         is_large = self._leases.key_count(lease_id) > self._context.limits.touched_entries
         if is_large and self._context.version >= LARGE_COMMANDS_SINCE:
             removal = self._keys.removal(cause)

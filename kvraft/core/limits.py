@@ -15,8 +15,9 @@ RAISED_REVISION_MAX = 1 << 52
 numbers are exact only below 2^53.
 """
 RESTORED_ID_RANGES = 1 << 20
-"""Number of ranges, each with as many IDs, from which a restored cluster's ID selects the range of
-its users and tokens. Two clusters from the same backup therefore issue different IDs.
+"""A restored cluster takes its new user and token IDs from one of this many ranges, each of which
+holds this many IDs. The cluster ID selects the range, so two clusters that are restored from the
+same backup issue different IDs.
 """
 
 
@@ -163,7 +164,10 @@ class ApplyLimits:
     """
 
     def with_defaults(self, history_bytes: int) -> "ApplyLimits":
-        """Return a copy with a new default, which the limit follows unless it was changed."""
+        """Return a copy in which `default_history_bytes` is set to the argument `history_bytes`.
+
+        The limit `history_bytes` also takes the new value if it was equal to the old default.
+        """
         follows = self.history_bytes == self.default_history_bytes
         limit = history_bytes if follows else self.history_bytes
         return replace(self, history_bytes=limit, default_history_bytes=history_bytes)
@@ -182,7 +186,9 @@ class ApplyLimits:
         return replace(self, **values)
 
     def upgraded(self) -> "ApplyLimits":
-        """Return a copy in which the limits at their old default have that of cluster version 6."""
+        """Return a copy in which each limit that still has its old default gets the default of
+        cluster version 6.
+        """
         old = ApplyLimits()
         names = [name for name in _DEFAULTS_OF_6 if getattr(self, name) == getattr(old, name)]
         return replace(self, **{name: _DEFAULTS_OF_6[name] for name in names})
@@ -193,7 +199,9 @@ OF_ALL_VERSIONS: tuple[str, ...] = ApplyLimits.__match_args__
 
 _DAY_MS = 24 * 3_600_000
 LEASES_MAX = 2_000_000_000
-"""A snapshot counts the leases of both kinds in 32 bits. Memory runs out long before."""
+"""Maximum value of `leases` and of `ttl_leases`, whose sum a snapshot stores in 32 bits. In
+practice, memory runs out much earlier.
+"""
 CHANGEABLE = {
     "leases": (1, LEASES_MAX),
     "ttl_leases": (1, LEASES_MAX),
@@ -313,9 +321,9 @@ ETCD_TTL_MAX_MS = 9_000_000_000_000
 ETCD_LEASE_IDS = 1 << 62
 """The IDs that the store chooses for leases of etcd's API are above this number."""
 COMPARED_PER_TOUCHED = 10
-"""Comparing this many keys of a range takes no longer than writing one key."""
+"""Number of keys in a range that can be compared in the time that it takes to write one key."""
 COMPARED_BYTES = 1_024
-"""Comparing this many bytes of a value takes no longer than looking up one key."""
+"""Number of value bytes that can be compared in the time that it takes to look up one key."""
 RANGE_READ_KEYS = 2_000
 """Default number of keys that one step of a `RangeRead` returns (under 1 ms)."""
 PAGE_READ_KEYS = 256
@@ -328,7 +336,9 @@ LARGE_STEP_KEYS = 512
 LARGE_EVENTS = 16_384
 """Number of events above which a revision in the history is not read in one step."""
 SORTED_LEASE_KEYS = 10_000
-"""A lease with more keys keeps them sorted, because sorting them would take too long."""
+"""A lease with more keys than this keeps them sorted, as sorting them on demand would be
+too slow.
+"""
 
 JSON_DEPTH = 64
 """Maximum nesting depth of a JSON value. Conditions and actions treat a deeper value as invalid."""
@@ -352,8 +362,9 @@ ENCODED_DEPTH = 64
 
 HISTORY_CHUNK_BYTES = 4 << 20
 HISTORY_CHUNK_EVENTS = 8_192
-"""The history of changes is stored in blocks, which are full at either size. Smaller blocks are
-freed and indexed faster (1 and 4 ms at this size), but a watch must then search more blocks.
+"""The history is stored in blocks. A block is full when it reaches `HISTORY_CHUNK_BYTES` or
+`HISTORY_CHUNK_EVENTS`. Smaller blocks are freed and indexed faster (1 and 4 ms at this size), but a
+watch must then search more blocks.
 """
 
 HISTORY_EXTEND_EVENTS = 512
@@ -376,7 +387,7 @@ class Amounts(NamedTuple):
     history_bytes: int
     """Estimated memory of the change history, as the limit `history_bytes` counts it."""
     granted_leases: int = 0
-    """Number of those leases that clients have created."""
+    """Number of leases that clients have created explicitly, rather than by writes with a TTL."""
 
 
 # -- Bounds of access control. Every replica enforces them, so a change needs a new cluster version.
@@ -386,17 +397,19 @@ USERS = 1_000
 ROLES = 200
 ROLES_PER_USER = 32
 CREDENTIALS_PER_USER = 64
-"""Maximum number of a user's tokens, certificate names and password together. Expired tokens give
-way to new credentials.
+"""Maximum total number of a user's tokens, certificate names and password. At the limit, a new
+credential replaces an expired token.
 """
 EXPIRED_TOKEN_MS = _DAY_MS
-"""Time for which an expired token is still listed, so that an operator can explain the refusals."""
+"""How long an expired token stays listed, so that an operator can see why it is being rejected."""
 REMOVED_TOKENS_PER_ENTRY = 100
 """Number of expired tokens that one log entry removes (about 5 ms)."""
 LOGINS_PER_USER = 4_096
 """Maximum number of a user's logins. A further login ends the oldest one."""
 LOGINS = 100_000
-"""Number of logins in the store (about 50 MB) from which only `RESERVED_LOGINS` applies."""
+"""Once the store holds this many logins (about 50 MB), the limit per user falls from
+`LOGINS_PER_USER` to `RESERVED_LOGINS`.
+"""
 RESERVED_LOGINS = 64
 """Number of logins that each user can have, however many logins other users have."""
 NAMED_LEASES = 100
@@ -408,9 +421,11 @@ USER_NAME_BYTES = 128
 """Maximum length of the name of a user or role, and of a token's label."""
 CERTIFICATE_NAME_BYTES = 512
 AUTHORIZED_LEASE_KEYS = 20_000
-"""Number of keys and locks on other users' leases that the check of one command may examine."""
+"""Maximum number of keys and locks on other users' leases that the permission check of one command
+may examine.
+"""
 RENEWAL_CHECKED_KEYS = 20_000
-"""Number of keys and locks that the check of one `RenewLeases` may examine."""
+"""Maximum number of keys and locks that the permission check of one `RenewLeases` may examine."""
 QUOTAS = 1_000
 QUOTA_COUNTED_KEYS = 10_000
-"""Number of keys that one log entry measures for new quotas (about 3 ms)."""
+"""Number of existing keys whose sizes one log entry adds up for newly set quotas (about 3 ms)."""

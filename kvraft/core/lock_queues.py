@@ -224,9 +224,11 @@ class LockQueues:
             self._attach_request(request_id)
 
     def keep_unconfirmed(self, overdue: list[int]) -> list[int]:
-        """Confirm the grants whose clients may be unable to, and return the other lock requests.
+        """Confirm the overdue grants that access control may prevent their clients from confirming.
 
-        Such a client may be using the lock, and relies on its lease.
+        While access control is on, these are the grants that have no user, or whose credential has
+        lost the LOCK permission. Such a client may be using the lock, and relies on its lease to
+        keep it. Return the IDs of the other overdue lock requests.
         """
         if self._access.mode is not Mode.ON:
             return overdue
@@ -387,7 +389,9 @@ class LockQueues:
         )
 
     def _is_revoked(self, request_id: int, record: LockRequest) -> bool:
-        """Return whether access control is on, and a request's credential has lost the right."""
+        """Return whether access control is on, and a request's credential is no longer valid or
+        lacks the LOCK permission on the requested locks.
+        """
         if self._access.mode is not Mode.ON or not (owner := self._requests.owners.get(request_id)):
             return False
         _, credential = owner

@@ -150,7 +150,7 @@ class LockRequests:
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LockRequest] = Table()
         self.owners = Owners()
-        """The users of the requests. They are unrelated to `LockRequest.owner`."""
+        """The authenticated user of each request. This is unrelated to `LockRequest.owner`."""
         self.next_id = next_id
         self.locks: dict[bytes, Lock] = {}
         """The locks that have holders or waiters, by name."""

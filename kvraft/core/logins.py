@@ -20,9 +20,13 @@ class Logins:
 
     def __init__(self) -> None:
         self.table: Table[int, tuple[bytes, Login]] = Table()
-        """The logins with their digests, oldest first. The keys are not part of the state."""
+        """The logins with their token digests, oldest first. The table's numeric keys are not part
+        of the replicated state.
+        """
         self.removals = 0
-        """The number of logins that this object has removed. It is not part of the state."""
+        """The number of logins that this object has removed. It is not part of the replicated
+        state.
+        """
         self._next_number = 0
         self._numbers: dict[bytes, int] = {}
         self._by_password: dict[int, OrderedDict[bytes, Login]] = {}
@@ -39,7 +43,11 @@ class Logins:
         self._by_password.setdefault(login.caller.credential, OrderedDict())[digest] = login
 
     def make_room(self, password_id: int, unix_ms: int) -> None:
-        """Remove a user's oldest login if it has too many, and the next ones if they expired."""
+        """Make room for a user's new login.
+
+        Remove the user's oldest login if the user is at the limit, and then keep removing the
+        oldest login while it has expired.
+        """
         own = self._by_password.get(password_id, OrderedDict())
         if len(own) >= (LOGINS_PER_USER if len(self.table) < LOGINS else RESERVED_LOGINS):
             self.remove(next(iter(own)))

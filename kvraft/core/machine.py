@@ -124,12 +124,17 @@ _OFF, _ON = Mode.OFF, Mode.ON
 
 
 class Paused(Exception):  # noqa: N818 - no error
-    """Raised by `StateMachine.apply` at a large command, if the machine `may_pause`."""
+    """Raised by `StateMachine.apply` at a command that must be applied in steps, if `may_pause` is
+    set.
+    """
 
     def __init__(self, steps: Steps[list[Result]]) -> None:
         self.steps = steps
-        """The rest of the entry. Between two steps, queries see the state before the large command,
-        which includes the `changes` so far. No entry may be applied, and no snapshot may begin.
+        """A generator that applies the rest of the entry in steps.
+
+        Between two steps, queries see the state before the large command, including the entry's
+        earlier `changes`. Until the last step, no other entry may be applied, and no snapshot may
+        begin.
         """
 
 
@@ -140,7 +145,7 @@ class StateMachine:
     """
 
     def __init__(self, state: State | None = None) -> None:
-        """Create an empty store, or take over a state."""
+        """Create an empty store, or take ownership of an existing `State`."""
         state = state or State()
         self.index, self.cluster_id = state.index, state.cluster_id
         self.cluster_name, self._next_version = state.cluster_name, state.version
@@ -238,7 +243,10 @@ class StateMachine:
         results: list[Result],
         begun: tuple[int, int],
     ) -> Steps[list[Result]]:
-        """Finish a large command and its entry. In each pause, queries use the earlier state."""
+        """Apply a large command and the rest of its entry in steps.
+
+        Between two steps, queries see the state before the large command.
+        """
         previous, live = self.index, (self._keyspace, self._leases)
         while True:
             self.index = previous
@@ -540,9 +548,10 @@ class StateMachine:
     # -- access control and quotas
 
     def denial(self, command: Command) -> AccessDenial | None:
-        """Return why the mode ON would refuse a command now, or None. The expiry is not checked.
+        """Return why access control would refuse a command now if the mode were ON, or None.
 
-        Use this for `Configure`, and for read-only transactions that do not go through the log.
+        The expiry of the caller's token is not checked. Use this method for `Configure`, and for
+        read-only transactions that do not go through the log.
         """
         return self._control.authorizer.denial(command)
 
@@ -570,7 +579,9 @@ class StateMachine:
         )
 
     def checked_keys(self, caller: Caller, lease_id: int, *, attaches: bool) -> int:
-        """Return the number of keys and locks that are examined if the caller uses a lease."""
+        """Return how many keys and locks the permission check examines if the caller uses
+        a lease.
+        """
         rights = self.access.rights(caller)
         if rights is None or rights.allows(Verb.WRITE) or not self.has_lease(lease_id):
             return 0
@@ -621,7 +632,9 @@ class StateMachine:
         )
 
     def totals(self) -> dict[str, int]:
-        """Return the present use of the limits on counts in the whole store, in constant time."""
+        """Return the current usage of each store-wide limit that is tracked by a counter,
+        in O(1).
+        """
         outcomes = self._deduplication.outcomes
         return {
             "leases": self._leases.granted_count,
@@ -634,7 +647,9 @@ class StateMachine:
         }
 
     def usage(self) -> dict[str, int]:
-        """Return the present use of each adjustable limit that is a maximum. Visits every lock."""
+        """Return the current usage of each adjustable upper limit, by name. This visits
+        every lock.
+        """
         locks = self._lock_requests.locks.values()
         return self.totals() | {
             "ttl_max_ms": self._leases.largest_ttl_ms(),
@@ -697,7 +712,10 @@ class StateMachine:
         return page.read(self._history, self._keyspace, self.revision)
 
     def note_missed(self, revision: int) -> None:
-        """Note for this node's warnings that a client has failed to read at a revision."""
+        """Record that a client could not read at a revision, if it was dropped for lack of space.
+
+        This node then reports the warning HISTORY_SHORT.
+        """
         history = self._history
         if history.is_short and history.floor <= revision < history.compacted_revision:
             history.missed_ms = self.cluster_time_ms
@@ -727,7 +745,11 @@ class StateMachine:
         return oldest_unix_ms(self._history)
 
     def changed_keys(self, point: HistoryPoint, count: int) -> tuple[Iterator[bytes], HistoryPoint]:
-        """Return the keys of about `count` events after a retained point, and the next point."""
+        """Return the keys of about `count` events after `point`, and the point at which to
+        continue.
+
+        The history must still hold the events after `point`.
+        """
         events, last = self._history.since(point, count)
         return map(itemgetter(0), events), last or HistoryPoint(self.revision)
 
@@ -744,9 +766,10 @@ class StateMachine:
         return self._history.floor
 
     def evaluate(self, txn: EtcdTxn) -> EtcdResult | Refused:
-        """Return the result of a valid transaction without puts and deletes, without a log entry.
+        """Evaluate a validated, read-only transaction on the local state, without a log entry.
 
-        This works at every cluster version. Read the ranges as after a command.
+        This works at every cluster version. The result holds no keys or values, so the caller reads
+        the transaction's ranges afterwards, as it does after applying a command.
         """
         plan = self._keys.plan()
         plan.keyspace = self._keyspace  # the earlier keys, during a large command
@@ -773,10 +796,10 @@ class StateMachine:
     def previous(
         self, step: Step, first: int = 0, limit: int = RANGE_READ_KEYS
     ) -> list[Row] | None:
-        """Return the records that a put replaced or a delete removed, in key order: at most `limit`
-        of them, after the `first` ones.
+        """Return the records that a put replaced or a delete removed, in key order.
 
-        Return None if the history has dropped them. The state must have applied the command.
+        Skip `first` records, and return at most `limit`. Return None if the history has dropped the
+        records. This state machine must already have applied the command that `step` belongs to.
         """
         if not step.outcome:
             return []
@@ -809,7 +832,9 @@ class StateMachine:
         return self._describe(lease_id, keys)
 
     def lease_samples(self, lease_id: int, edges: Sequence[bytes]) -> Collection[bytes]:
-        """Return enough keys of a lease to check rights that change only at `edges`."""
+        """Return a sample of a lease's keys that suffices for a permission check: see
+        `Leases.samples`.
+        """
         return self._leases.samples(lease_id, edges) if self.has_lease(lease_id) else ()
 
     def list_leases(self, after: int, limit: int) -> tuple[list[LeaseDescription], bool]:
@@ -943,7 +968,11 @@ def _described(command: BareCommand | Request) -> str:
 
 
 def members_behind(members: Mapping[str, Member], upgrade: Upgrade) -> list[str]:
-    """Return the members that must support the new version but do not, or that are on hold."""
+    """Return the names of the members that block a cluster upgrade.
+
+    These are the members that must support the new version but are not known to, and those on which
+    an operator has paused the upgrade.
+    """
     return sorted(
         name
         for name, member in members.items()

@@ -38,7 +38,9 @@ def replacement_by(configuration: Configure, name: str) -> Replacement | None:
 
 
 def leaving(configuration: Configure) -> dict[str, Replacement]:
-    """Return the unfinished replacements whose old member has not been removed, by its name."""
+    """Return the unfinished replacements whose old member is still present, by that
+    member's name.
+    """
     peers = by_name(configuration)
     return {it.old: it for it in configuration.replacements if it.old in peers and it.old != it.new}
 

@@ -16,19 +16,21 @@ from kvraft.core.results import Refused
 
 
 class Quota(NamedTuple):
-    """A quota and its use."""
+    """A quota on a key prefix, and its current usage."""
 
     limit: SetQuota
     used_keys: int
     used_bytes: int
     uncounted: bytes | None = None
-    """None if `used_bytes` is exact. After a quota is set over many keys, each log entry measures
-    some of them. Until then, `used_bytes` covers only the keys below this one.
+    """The first key that `used_bytes` does not include yet, or None if `used_bytes` is exact.
+
+    After a quota is set on a prefix with many keys, each log entry adds up the sizes of some of
+    them.
     """
 
 
 class LeaseQuota(NamedTuple):
-    """A user's limit on leases, and the present number."""
+    """A user's limit on leases, and the number of leases that the user has."""
 
     user: str
     max_leases: int
@@ -36,7 +38,9 @@ class LeaseQuota(NamedTuple):
 
 
 Growth = dict[bytes, tuple[int, int, int]]
-"""The prefixes of quotas, each with its change in keys, in bytes, and in counted bytes."""
+"""For each quota's prefix, the change in the number of keys, in their size, and in the size of the
+keys that `used_bytes` already includes.
+"""
 
 
 class Quotas:
@@ -71,7 +75,7 @@ class Quotas:
         return None
 
     def count_some(self, keyspace: Keyspace) -> None:
-        """Measure a bounded number of uncounted keys."""
+        """Add the sizes of a bounded number of existing keys to the usage of newly set quotas."""
         left = QUOTA_COUNTED_KEYS
         while self.counting and left > 0:
             prefix = self.counting[0]
@@ -87,11 +91,11 @@ class Quotas:
                 del self.counting[0]
 
     def refuse(self, events: Sequence[Event]) -> Refused | None:
-        """Return an error if the events would raise a use above its limit."""
+        """Return an error if the events would raise a quota's usage above its limit."""
         return self.refuse_growth(self.growth(events, {}))
 
     def refuse_growth(self, growth: Growth) -> Refused | None:
-        """Return an error if a use would rise above its limit.
+        """Return an error if `growth` would raise a quota's usage above its limit.
 
         The message omits the present use, which depends on keys that the caller may not read.
         """
@@ -104,7 +108,7 @@ class Quotas:
         return None
 
     def account(self, growth: Growth) -> None:
-        """Update the use after a change was applied."""
+        """Update the quotas' usage after a change was applied."""
         for prefix, (keys, _, counted) in growth.items():
             limit, used_keys, used_bytes, start = self.by_prefix[prefix]
             self.by_prefix[prefix] = Quota(limit, used_keys + keys, used_bytes + counted, start)

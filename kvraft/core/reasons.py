@@ -22,7 +22,7 @@ class Reason(StrEnum):
     """A transaction of etcd's API could write a key twice."""
     # Errors that depend on the store's current state.
     KEY_NOT_FOUND = "KEY_NOT_FOUND"
-    """A put of etcd's API was to keep the value or the lease of a key that does not exist."""
+    """A put of etcd's API set `ignore_value` or `ignore_lease`, but the key does not exist."""
     LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
     LEASE_EXISTS = "LEASE_EXISTS"
     LEASE_FULL = "LEASE_FULL"

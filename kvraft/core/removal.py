@@ -1,4 +1,4 @@
-"""Deletes any number of keys in steps, while queries still see all of them.
+"""Deletes any number of keys in steps. Queries see all of these keys until the last step.
 
 A command that turns out to be large raises `Unfinished`, before it has changed anything that a
 query can see. No other command runs until its steps are done:
@@ -29,7 +29,7 @@ Steps = Generator[None, None, T]
 
 
 class EarlierKeys(Keyspace):
-    """The keys as they were before a removal began. Only for reading."""
+    """A read-only view of the keys as they were before a stepwise deletion began."""
 
     __slots__ = ("_count", "_deleted", "_live")
 
@@ -62,7 +62,10 @@ def _record_in(deleted: Deleted, key: bytes) -> Record | None:
 
 
 class EarlierLeases(Leases):
-    """The leases as they were before a removal began, which detaches its keys through `take`."""
+    """A view of the leases as they were before a stepwise deletion began.
+
+    The deletion detaches its keys through `take`, so that this view can still show them.
+    """
 
     __slots__ = ("_detached", "_ended", "_ended_counts", "_ended_owners", "_live")
 
@@ -135,12 +138,12 @@ class Removal:
         self._keyspace, self.step_keys = keyspace, step_keys
         self.deleted = Deleted(cause)
         self.growth: Growth = {}
-        """The change in the use of each quota."""
+        """The change in each quota's usage that deleting the keys causes."""
         self.earlier_keys = EarlierKeys(keyspace, self.deleted)
         self.earlier_leases = EarlierLeases(leases)
 
     def collect(self, keys: Iterable[bytes], quotas: Quotas) -> Steps[None]:
-        """Note existing keys, in ascending order, without changing the state."""
+        """Record existing keys for deletion, in ascending order, without changing the state."""
         deleted = self.deleted
         for batch in batches(keys, self.step_keys):
             records = cast("list[Record]", list(map(self._keyspace.get, batch)))

@@ -124,9 +124,11 @@ class EtcdResult:
     changed: int = 0
     """The number of keys that were put or deleted. If it is 0, the command created no revision."""
     outcomes: tuple[int, ...] = ()
-    """One number for each operation that ran, in order, beginning with the command itself. A
-    transaction has 1 if its comparisons held and otherwise 0, and precedes its own operations. A
-    put has 1, a range 0, and a delete the number of keys that it deleted. `Compact` has no number.
+    """One number for each operation that ran, in order, beginning with the command itself.
+
+    The number of a transaction is 1 if its comparisons held and otherwise 0, and precedes the
+    numbers of its operations. It is 1 for a put, 0 for a range read, and the count of deleted keys
+    for a delete. `Compact` has no number.
     """
 
 
@@ -159,7 +161,7 @@ class RemovalResult(AccessResult):
 
     lease_count: int = 0
     lease_ids: tuple[int, ...] = ()
-    """The lowest IDs of these leases, up to `NAMED_LEASES`."""
+    """The lowest IDs of the user's remaining leases; at most `NAMED_LEASES` of them."""
 
 
 @value

@@ -34,7 +34,9 @@ def compile_grants(grants: Iterable[Grant]) -> Edges:
 
 
 class Rights:
-    """What one credential allows. Do not keep the object: get it again for each request."""
+    """The permissions of one credential. They can change, so get this object again for each
+    request.
+    """
 
     __slots__ = ("credential", "edges", "expires_unix_ms", "is_admin", "user", "user_id")
 
@@ -101,7 +103,7 @@ class AccessDenial(NamedTuple):
     """Why access control refuses a request while the mode is ON."""
 
     refused: Refused
-    """The error for the client. It names nothing but what the request itself named."""
+    """The error for the client. It mentions only names that the request itself contained."""
     requirement: Grant | None = None
     """The missing grant. None if the caller is invalid, or the denial concerns a lease, a session
     or another user's lock request.
@@ -125,7 +127,9 @@ INVALID_CREDENTIAL = AccessDenial(
 
 
 def lacks(rights: Rights, requirement: Grant) -> AccessDenial:
-    """Return the denial for a grant that the user does not have in full."""
+    """Return the denial for a request that needs a grant which the user's rights do not fully
+    cover.
+    """
     requirement = rights.missing(requirement) or requirement
     message = (
         f"permission denied: user {rights.user!r} lacks the right {described(requirement)}; ask an"

@@ -199,7 +199,9 @@ class LoadedDeduplication:
 
 
 class LoadedRows(Protocol):
-    """A section with up to millions of items, which are decoded without a generator for each."""
+    """Loads a snapshot section with up to millions of items, without creating a generator
+    per item.
+    """
 
     left: int
     """Number of items that are still to be loaded."""
@@ -217,7 +219,9 @@ class LoadedKeys:
     def __init__(self, counters: Counters, leases: LoadedLeases, count: int) -> None:
         self.keyspace, self.left = Keyspace(), count
         self.recent = self.recent_bytes = 0
-        """The keys modified after the compacted revision: their number, and their values' size."""
+        """The number of keys modified after the compacted revision, and the total size of their
+        values.
+        """
         self._counters, self._leases = counters, leases
         self._last: bytes | None = None
 
@@ -303,7 +307,7 @@ class LoadedHistory:
     def _decode(  # noqa: C901, PLR0912 - a call for each field would double the time
         self, data: bytes, at: int, events: list[StoredEvent]
     ) -> tuple[int, int]:
-        """Decode the next events into a list. The result is that of `load`."""
+        """Decode the next events into a list. Return the same pair of numbers as `load`."""
         unpack, head_size, size = EVENT.unpack_from, EVENT.size, len(data)
         origin, encoded_origin, has_origins = ("", 0), None, self.has_origins
         last_revision, last_ms = self._last
@@ -360,8 +364,9 @@ class LoadedHistory:
     def _link(self, chunk: Chunk, first: int) -> None:
         """Connect each new event of a chunk to its key's previous event.
 
-        The event that wrote a key's current record is forgotten at once, because it must be the
-        key's last. A later event of that key would remain unmatched.
+        The event that wrote a key's current record must be the key's last event, so it is not kept
+        for linking. If a corrupt snapshot has a later event for that key, that event remains
+        unmatched.
         """
         compacted, opened, newest = self._counters.compacted_revision, self._open, self._newest
         columns = (chunk.revisions, chunk.keys, chunk.befores, chunk.records)
@@ -824,7 +829,10 @@ def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
 
 
 def _items(head: Reader, count: int) -> range:
-    """Check the item count of a section whose head has been read completely."""
+    """Check that a section's header was read to its end, and return the range of its item count.
+
+    Raises CodecError if header bytes remain or the count is negative.
+    """
     head.finish()
     if count < 0:
         raise CodecError(f"corrupt snapshot: section {head.subject} claims to have {count} items")

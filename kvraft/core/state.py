@@ -23,7 +23,10 @@ EMPTY_REVISION = 1
 
 @dataclass(slots=True, kw_only=True)
 class State:
-    """The defaults are those of an empty store. The tables are shared, and never copied."""
+    """The whole replicated state. The field defaults describe an empty store.
+
+    The tables are shared with the state machine, and never copied.
+    """
 
     index: int = 0
     revision: int = EMPTY_REVISION

@@ -17,11 +17,13 @@ class TokenDeadlines:
 
     def __init__(self) -> None:
         self.table: Table[int, int] = Table()
-        """The deadline of each token that expires, by token ID. If the wall clock still accepts a
-        token that is due for removal, its deadline moves to the time of that check.
+        """The cluster time at which each expiring token's lifetime ends, by token ID.
+
+        If a token is due for removal but is still valid by the wall clock, its deadline is moved to
+        the time of that check.
         """
         self.next_removal_ms: int | None = None
-        """The cluster time at which the first token has been kept long enough."""
+        """The earliest cluster time at which an expired token is due for removal, or None."""
         self._due = SortedList()
 
     def put(self, token_id: int, deadline_ms: int) -> None:
@@ -40,5 +42,8 @@ class TokenDeadlines:
         return deadline_ms is not None and deadline_ms <= now_ms
 
     def due(self, now_ms: int) -> Iterator[int]:
-        """Iterate over the tokens that have been kept long enough, by deadline and ID."""
+        """Iterate over the IDs of the tokens that are due for removal, by deadline and then ID.
+
+        A token is due `EXPIRED_TOKEN_MS` after its deadline.
+        """
         return (token_id for _, token_id in self._due.irange(None, (now_ms + 1,)))

@@ -30,8 +30,8 @@ can have any size.
 MANY_LEASES_SINCE = 6
 """The first cluster version with `RenewLeases`, and in which only memory limits the leases."""
 LARGE_COMMANDS_SINCE = 6
-"""The first cluster version in which a delete of etcd's API covers any number of keys, and a lease
-of that API can have any number.
+"""The first cluster version in which a delete of etcd's API can remove any number of keys, and a
+lease of etcd's API can have any number of keys.
 """
 
 

@@ -746,7 +746,10 @@ def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # 
 
 
 def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
-    """Read a range in a transaction. Keys that it has deleted still count toward the scan limit."""
+    """Read a range in a transaction.
+
+    Keys that the transaction has already deleted still count toward the scan limit.
+    """
     overlay = plan.overlay
     assert overlay is not None
     entries: list[KeyValue] = []
