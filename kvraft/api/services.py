@@ -107,8 +107,9 @@ class Services:
         etcd: Callable[["Services", Node], Extension] | None = None,
         recovery: Credential | None = None,
     ) -> None:
-        """`etcd` creates the etcd API, which an in-memory store must not load. `recovery` is the
-        token that makes its bearer an administrator at this node.
+        """`etcd` is a factory for the etcd API. It is a parameter because an in-memory store must
+        not load that API. `recovery` is the token that makes its bearer an administrator at this
+        node.
         """
         self._node = node
         self.limits = limits = limits or ServiceLimits()
@@ -175,7 +176,9 @@ class Services:
         return Method.of(row, stream)
 
     def authorizing(self, right: Requirement | Unchecked, handler: Handler) -> Handler:
-        """Wrap a handler so that its caller needs a right, for the call and for all its reads."""
+        """Wrap a handler so that it runs only if the caller has the permission `right`. That
+        permission also becomes the default requirement of the reads that the handler makes.
+        """
         if isinstance(right, Unchecked):
             return handler
 

@@ -55,7 +55,9 @@ class InProcessCall:
             news.set_result(None)
 
     async def run(self, origin: Origin = UNKNOWN_ORIGIN) -> CallEnded | None:
-        """Serve the call, scheduled as a call of `origin`; return its status if it failed."""
+        """Serve the call, with the scheduling priority of the client `origin`. Return the call's
+        status if it failed.
+        """
         try:
             await self._services.gateway.scheduler.pace(self._serve(), origin)
         except CallError as error:

@@ -23,7 +23,8 @@ _BEARER: Final = "bearer "
 def token_credential(texts: Iterable[str]) -> Credential | None:
     """Return the credential in the values of `TOKEN_KEYS`, or None if all of them are empty.
 
-    Differing tokens are joined into one that is never valid, because either could be meant.
+    If the values contain different tokens, the result is a credential that is never valid, because
+    it is unclear which token the client meant.
     """
     tokens: dict[str, None] = {}
     for text in texts:
@@ -52,7 +53,7 @@ def context_of(  # noqa: PLR0917 - the parts of a call
     timeout: float | None,
     certificate: Credential = ABSENT,
 ) -> RequestContext:
-    """Create a call's request context; raise CallError if the call names another cluster.
+    """Create a call's request context. Raise CallError if the call names a different cluster.
 
     A token takes precedence over the connection's `certificate`, even if the token is wrong.
     """

@@ -63,10 +63,12 @@ _NAMED_AS: Final[Mapping[type, type]] = {
     RevokeEtcdRole: ChangeUser,
     CreateToken: AddToken,
 }
-"""A change has one name in the log, whichever command a cluster version uses for it."""
+"""Maps a command type to the type under whose name the audit log records it. A change thus has one
+name, whichever command a cluster version uses for it.
+"""
 GetRights = Callable[[], Rights | None]
-"""Returns the caller's present rights. A lagging node learns them only later, and a change can end
-them.
+"""Returns the caller's current rights. They can change during a request: a lagging node may not
+know them yet, and the audited change itself can revoke them.
 """
 TEXT_CHARACTERS: Final = 256
 """A longer name, key or reason is cut short, and ends with three dots."""
@@ -76,7 +78,7 @@ class Event(StrEnum):
     CHANGE = "change"
     """A request that administers the cluster, or that ends another user's lease or lock."""
     REFUSAL = "refusal"
-    """A request without a valid credential or without a right that it needs."""
+    """A request that lacks a valid credential or a required permission."""
     LOGIN = "login"
     BACKUP = "backup"
 
@@ -89,7 +91,9 @@ class AuditSink(Protocol):
         """The number of lines that were lost since the node started."""
 
     def put(self, fields: Fields, *, is_frequent: bool) -> None:
-        """Accept a line without waiting. Frequent lines are the first to be dropped."""
+        """Queue an audit line without blocking. If lines must be dropped, those with `is_frequent`
+        go first.
+        """
 
 
 class Audit:
@@ -165,7 +169,9 @@ class Audit:
     def changing(
         self, context: RequestContext, rights: GetRights, change: str, **details: Value
     ) -> Iterator[dict[str, Value]]:
-        """Record the outcome of a block that changes the cluster. The block can add details."""
+        """Audit a `with` block that changes the cluster, and record the block's outcome when it
+        exits. The block can add details to the yielded dictionary.
+        """
         record, outcome = self._recorder(context, rights, change), Outcome.UNKNOWN.value
         try:
             yield details

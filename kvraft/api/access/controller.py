@@ -30,17 +30,21 @@ from kvraft.replica.serving import LOCKED
 logger = logging.getLogger("kvraft")
 
 CATCH_UP_S: Final = 2.0
-"""Time for which a call waits for the current rights. A stranger can make the node keep a request
-for this long.
+"""Maximum time for which a call waits for the node to apply the latest permission changes. A caller
+without a valid credential can make the node hold a request for this long.
 """
 STALE_RIGHTS_MS: Final = 3_000
-"""A node serves data for this long without a quorum. Later it could have missed a revocation."""
+"""With access control on, a node serves data for this long after losing its quorum. After that, it
+could have missed the revocation of a permission.
+"""
 RECOVERY_LOG_S: Final = 1.0
 """Minimum interval between the log lines about uses of the recovery token."""
 
 
 class Attempts(Protocol):
-    """Submits commands and starts read barriers: the node itself, or its retry layer."""
+    """The interface for submitting commands and starting read barriers. Both the node and its retry
+    layer implement it.
+    """
 
     def submit(self, command: Command, deadline: float, done: Done) -> Cancellable | None: ...
 
@@ -48,7 +52,7 @@ class Attempts(Protocol):
 
 
 class AccessController:
-    """Judges the credentials and rights of one node's clients."""
+    """Authenticates the clients of one node, and checks their permissions."""
 
     def __init__(
         self, node: Node, recovery: Credential | None = None, audit: Audit | None = None
@@ -63,7 +67,9 @@ class AccessController:
 
     @property
     def mode(self) -> Mode:
-        """The mode that this node enforces. Never judge a request by the state's own mode."""
+        """The access mode that this node enforces. Always use it to authorize a request, instead of
+        the mode that is stored in the state machine.
+        """
         return self.node.serving.mode
 
     def caller(self, context: RequestContext) -> Caller | None:
@@ -83,9 +89,10 @@ class AccessController:
         return self.mode is Mode.ON and self._denial(context, requirement) is not None
 
     def check(self, context: RequestContext, requirement: Requirement) -> None:
-        """Raise CallError if this node's present state refuses a request. A dry run only records.
+        """Raise CallError if, in this node's current state, the caller does not meet `requirement`.
 
-        The state must be current. Otherwise use `require`, which never refuses wrongly.
+        In dry-run mode, the refusal is only recorded. The node's state must be up to date. If it
+        may be stale, use `require`, which catches up before it refuses a request.
         """
         mode = self.mode
         if mode is Mode.OFF or (denial := self._denial(context, requirement)) is None:
@@ -99,7 +106,9 @@ class AccessController:
             raise failure_error(access_failure(context, denial.refused))
 
     def check_local(self, context: RequestContext, requirement: Requirement) -> None:
-        """Like `check`, for a read that no quorum has confirmed."""
+        """Like `check`, for a read of local state that no quorum has confirmed. Also raises
+        CallError if the node has had no quorum for so long that it may have missed a revocation.
+        """
         self.check(context, requirement)
         node = self.node
         if (
@@ -117,10 +126,12 @@ class AccessController:
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
     async def require(self, context: RequestContext, requirement: Requirement) -> None:
-        """Raise CallError unless the caller may make a call that needs no quorum by itself.
+        """Raise CallError unless the caller meets `requirement`. This check is for calls that do
+        not otherwise need a quorum.
 
-        A grant is checked against the current rights if a quorum confirms them promptly, and
-        against this node's state otherwise, provided that the node has ever caught up.
+        A required grant is checked against the cluster's latest permissions if a quorum confirms
+        them promptly. Otherwise it is checked against this node's state, provided that the node has
+        caught up at least once.
         """
         node = self.node
         is_exempt = requirement in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
@@ -137,7 +148,9 @@ class AccessController:
         self.check(context, requirement)
 
     async def catch_up(self) -> RequestFailure | None:
-        """Wait briefly for the latest changes of rights. Return the error if that fails."""
+        """Wait briefly until this node has applied the latest permission changes. Return the error
+        if that fails.
+        """
         caught_up: asyncio.Future[RequestFailure | None] = (
             asyncio.get_running_loop().create_future()
         )
@@ -147,19 +160,23 @@ class AccessController:
     def audited(
         self, context: RequestContext, change: str, **details: Value
     ) -> AbstractContextManager[dict[str, Value]]:
-        """Record a block in the audit log, for a change that is not one command."""
+        """Record a `with` block in the audit log, for a change that is not a single command."""
         return self.audit.changing(context, partial(self.rights, context), change, **details)
 
     def permit(self, context: RequestContext) -> Permit:
-        """Return what the replica needs to check an open stream again."""
+        """Return the caller's credential and a callback for refusals, with which the replica
+        re-authorizes an open stream.
+        """
         return Permit(context.credential, partial(self.report, context))
 
     def report(
         self, context: RequestContext, denial: AccessDenial, answer: Answer | None = None
     ) -> None:
-        """Record a refusal by this node's present state, or the refusal of a command in `answer`.
+        """Record a refusal, made either by this node's state or, with `answer`, when a command was
+        applied.
 
-        A follower can receive the answer before it has applied the mode that the command met.
+        For a command, `answer` tells whether the refusal was a dry run, because a follower can
+        receive the answer before it has applied the access mode under which the command ran.
         """
         machine, refused = self.node.machine, denial.refused
         user = (context.credential.caller(machine.access) or ANONYMOUS).user
@@ -198,18 +215,24 @@ class AccessController:
 
 
 def access_failure(context: RequestContext, refused: Refused) -> RequestFailure:
-    """Return the error for a refusal. Its details say which kind of credential was judged."""
+    """Return the error for a request that access control refused. The error's details name the kind
+    of credential that was checked.
+    """
     more = {"credential": context.credential.kind}
     return RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message, more=more)
 
 
 def unverified(failure: RequestFailure) -> RequestFailure:
-    """Return the error for a request that only a lagging node's state would refuse."""
+    """Return the error for a request that this node's state refuses, when the node could not catch
+    up to confirm the refusal.
+    """
     return _after("cannot check the credential against the current rights", failure)
 
 
 def not_caught_up(node: str, failure: RequestFailure) -> RequestFailure:
-    """Return the error for a request that waited in vain for the node's first read barrier."""
+    """Return the error for a request that cannot be authorized because the node has never caught up
+    and its read barrier has failed.
+    """
     return _after(f"{node} serves no data until it has caught up with its cluster", failure)
 
 
@@ -221,7 +244,9 @@ def _after(what: str, failure: RequestFailure) -> RequestFailure:
 
 
 class Submission:
-    """Submits one command in the name of its caller, whom `apply` then authorizes."""
+    """Submits one command on behalf of a client. The state machine checks the client's permissions
+    when it applies the command.
+    """
 
     __slots__ = (
         "_attempts",
@@ -263,7 +288,9 @@ class Submission:
         done(outcome)
 
     def _attempt(self, failure: RequestFailure | None = None) -> None:
-        """`failure` is the error with which the node has failed to catch up."""
+        """Submit the command, refuse it, or catch up first if the credential needs a newer state.
+        `failure` is the error of a failed attempt to catch up.
+        """
         node, credential, command = self._controller.node, self._context.credential, self._command
         machine = node.machine
         access = machine.access

@@ -35,15 +35,18 @@ TOKEN_PREFIX: Final = b"kvr_login_"
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
 PENALTY_S: Final = 2.0
-"""For each unsuccessful login of its address, a login ranks as if it were this much older. The
-logins of other addresses in its network add at most one such penalty.
+"""The hashing queue serves the newest login first. Each unsuccessful login from an address makes
+that address's logins rank as if they were this much older. Unsuccessful logins from other addresses
+in the same network add at most one such penalty.
 """
 ABANDONED_S: Final = 15.0
-"""Time for which a login keeps its place after its caller has left. On a busy machine, a hash can
-take longer than a client waits, and the client's next attempt then finds the result.
+"""Time for which a login stays in the hashing queue after its caller has left. On a busy machine, a
+hash can take longer than a client waits, and the client's next attempt then finds the result.
 """
 ABANDONED_JOBS: Final = 1_024
-"""An abandoned login loses its place at once while this many passwords wait for their hash."""
+"""While this many passwords wait to be hashed, a login whose caller has left is removed from the
+queue at once.
+"""
 QUEUED_LOGINS: Final = 1_000
 """Maximum number of logins that wait in the queue of one address."""
 TABLE_ROWS: Final = 4_096
@@ -57,7 +60,9 @@ FORGET_S: Final = 600.0
 
 
 class Cost(NamedTuple):
-    """The parameters of scrypt. They start each salt, so that a later release can raise them."""
+    """The parameters of scrypt. They are stored at the start of each salt, so that a later release
+    can raise them.
+    """
 
     log_n: int = 14
     r: int = 8
@@ -97,7 +102,7 @@ _Counts = dict[str | bytes, tuple[int, float]]
 class _Attempt(NamedTuple):
     source: str
     name: bytes
-    """A hash of the user name, because a stranger chooses the name's length."""
+    """A hash of the user name, because an unauthenticated caller could send a very long name."""
     password: bytes
     stored: Password
     rank: float
@@ -134,7 +139,9 @@ class _Hasher:
         return job
 
     def abandon(self, job: _Job) -> None:
-        """Fail a job soon, unless its hash has begun by then."""
+        """Fail a waiting job whose caller has left, after a grace period, unless hashing has begun
+        by then.
+        """
         if job in self._jobs:
             wait_s = ABANDONED_S if len(self._jobs) < ABANDONED_JOBS else 0
             asyncio.get_running_loop().call_later(wait_s, self._withdraw, job)
@@ -179,11 +186,15 @@ class Passwords:
         self._tokens: dict[bytes, bytes] = {}
         """The tokens of recent successful logins and of new passwords, by their fingerprints."""
         self._regulars: dict[tuple[str, bytes], None] = {}
-        """The addresses and names of recent successful logins. Each pair has its own queue."""
+        """The (address, user name) pairs that have logged in recently. Each pair has its own login
+        queue.
+        """
         self._failures: _Counts = {}
         """The number of failures and the time of the last one, by address and by name."""
         self._unproven: _Counts = {}
-        """Like `_failures`, by address and by network, for all logins that have not succeeded."""
+        """Like `_failures`, but by address and by network, and also counting the logins that are
+        still in progress.
+        """
         self._queues: dict[object, dict[_Attempt, None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -315,7 +326,9 @@ def _recent(table: _Counts, subject: str | bytes) -> int:
 
 
 def _count(table: _Counts, subject: str | bytes, change: int) -> int:
-    """Change a subject's recent count, and return the new count."""
+    """Add `change` to the recent count of an address, a network or a name, and return the new
+    count.
+    """
     count = max(_recent(table, subject) + change, 0)
     _remember(table, subject, (count, monotonic()))
     return count

@@ -1,4 +1,4 @@
-"""The one place that all refusals of access control pass: it counts, lists and announces them."""
+"""Counts and lists all requests that access control refuses, and notifies listeners of them."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -11,12 +11,14 @@ from kvraft.core.commands import Reason
 LISTED: Final = 1_000
 """Maximum number of distinct refusals that a node lists."""
 LISTED_PER_USER: Final = 100
-"""One user cannot fill the list, and thereby hide the refusals of the others."""
+"""Maximum number of listed refusals per user, so that one user cannot fill the list and hide the
+refusals of other users.
+"""
 REASONS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 
 class DeniedRequest(NamedTuple):
-    """A request that this node has received and refused, or would have refused."""
+    """A request that this node has refused, or would have refused outside dry-run mode."""
 
     user: str
     """Empty if the credential identifies no user."""
@@ -27,7 +29,7 @@ class DeniedRequest(NamedTuple):
     message: str
     """The text for the client. It contains names, but no value and no secret."""
     missing: Grant | None
-    """The grant that would have helped, if any."""
+    """The grant that the caller lacked, if any."""
     is_dry_run: bool
     """Whether the request was served nevertheless."""
     log_index: int

@@ -15,7 +15,9 @@ logger = logging.getLogger("kvraft")
 LOG_PAUSE_S: Final = 10.0
 """Minimum interval between log lines about evictions."""
 SMALL_BYTES: Final = 16 << 10
-"""Maximum size of a small holder, such as an ordinary request that waits for its handler."""
+"""A call or connection that buffers at most this many bytes counts as a small holder. An example is
+an ordinary request that waits for its handler.
+"""
 SMALL_SHARE: Final = 0.25
 """Fraction of the budget within which small holders are not evicted."""
 CALL_BYTES: Final = 1 << 10
@@ -42,7 +44,9 @@ class BufferBudget:
     def __init__(
         self, limit: int, now: Callable[[], float], exempt: Callable[[], int] = int
     ) -> None:
-        """`exempt` returns the bytes of strangers, which have an allowance of their own."""
+        """`exempt` returns the bytes buffered for callers without a valid credential. Those bytes
+        count against a separate allowance.
+        """
         self.limit, self._exempt = limit, exempt
         self.used = 0
         self.evictions = 0

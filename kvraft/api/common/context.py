@@ -29,11 +29,13 @@ class RequestContext(NamedTuple):
     metadata: Sequence[tuple[str, str]] = ()
     """The client's metadata with the keys that the method has declared, in the order received."""
     credential: Credential = ABSENT
-    """The client's token, or else its certificate. The gateway judges it at each operation."""
+    """The client's token, or else its certificate. The gateway validates it for each operation."""
     method: str = ""
     """The name of the method for the list of refusals, such as "KVService/Put"."""
     requirement: Requirement = ADMIN
-    """The default requirement of a read; see `kvraft.api.common.requirements`."""
+    """The permission that the call's reads need unless they specify their own; see
+    `kvraft.api.common.requirements`.
+    """
 
     def deadline(self, limits: ServiceLimits) -> float:
         """Return the time by which the node must respond, shortly before the client's deadline.

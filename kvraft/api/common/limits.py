@@ -127,8 +127,9 @@ class ServiceLimits:
     stalled clients cannot use up the limit on calls. grpcio's server has no such reserve.
     """
     input_wait_ms: int = 300
-    """A write is late if it has waited this long in a node's input, behind more than `input_writes`
-    writes, and about as many are still waiting. grpcio's server does not measure this wait.
+    """A write counts as late if it has waited this long to be parsed, behind more than
+    `input_writes` writes, and about as many writes are still waiting. grpcio's server does not
+    measure this wait.
     """
     input_writes: int = 1_024
     """Number of writes that may wait in a node's input for any length of time."""
@@ -174,15 +175,21 @@ class ServiceLimits:
     """Time allowed for the TLS and HTTP/2 handshakes of a new gRPC connection."""
 
     def largest_etcd_response(self) -> int:
-        """Return the size limit of an etcd response, which leaves room for other responses."""
+        """Return the size limit of an etcd response. The limit leaves room in the buffer budget for
+        other responses.
+        """
         return min(self.etcd_response_bytes, self.buffer_bytes // 2)
 
     def read_ahead_bytes(self) -> int:
-        """Return how much input all connections together read ahead, to measure its wait."""
+        """Return the number of bytes that all connections together may read before parsing them.
+        Reading ahead lets the node measure how long requests wait.
+        """
         return min(self.buffer_bytes // READ_AHEAD_SHARE, READ_AHEAD_MOST_BYTES)
 
     def all_calls(self) -> int:
-        """Return the limit on all open gRPC calls, including those without a request yet."""
+        """Return the limit on all open gRPC calls, including calls whose request message has not
+        arrived yet.
+        """
         return self.calls + self.all_streams()
 
     def all_streams(self) -> int:
@@ -203,7 +210,9 @@ BUFFER_SHARE = 16
 BUFFER_LEAST_BYTES = 16 << 20
 """Lower bound for that budget, so that several messages of the maximum size fit."""
 READ_AHEAD_SHARE, READ_AHEAD_MOST_BYTES = 8, 32 << 20
-"""Input that is read ahead may take 1/8 of that budget in addition to it, up to this size."""
+"""Input that has been read but not yet parsed may take 1/8 of the buffer budget, on top of that
+budget, and at most `READ_AHEAD_MOST_BYTES`.
+"""
 RESPONSE_MOST_BYTES = 1 << 30
 """Upper bound for an etcd response, which leaves a margin below protobuf's limit of 2 GiB."""
 STREAM_SHARE, STREAM_BYTES = 8, 10 << 10

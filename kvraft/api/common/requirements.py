@@ -1,4 +1,4 @@
-"""The rights that the rows of the method table and single reads can require."""
+"""The permissions that an API method or an individual read can require of its caller."""
 
 from enum import Enum, auto
 from typing import Final
@@ -21,8 +21,8 @@ ADMIN: Final = Grant(Verb.ADMIN)
 OPERATE: Final = Grant(Verb.OPERATE)
 BACKUP: Final = Grant(Verb.BACKUP)
 START: Final = all_of([OPERATE])
-"""The requirement of the calls that let a node without a quorum start voting. Unlike OPERATE, it is
-judged by the local state even on a node that has never caught up.
+"""The permission for calls that let a node without a quorum start voting. It needs the same grant
+as OPERATE, but is checked against the local state even on a node that has never caught up.
 """
 ANY_USER: Final[Check] = _any_user
 """The request needs a valid credential, but no grant."""
@@ -31,7 +31,7 @@ PUBLIC: Final[Check] = _public
 
 
 class Unchecked(Enum):
-    """The reasons for which a call starts without a check."""
+    """The reasons why a method has no permission check at the start of a call."""
 
     PER_REQUEST = auto()
     """Each command, read and watch of the call is authorized instead. A read that states no
@@ -46,7 +46,8 @@ PROBE: Final = Unchecked.PROBE
 
 
 class Visibility:
-    """The requirement of a listing: every user may ask, and sees only the names it has rights to.
+    """The permission check of a listing: any user may call, but sees only the names that the user
+    has permissions for.
 
     The check records the caller's rights, so create one object for each request.
     """

@@ -51,9 +51,13 @@ from kvraft.etcd import auth_pb2 as pb
 from kvraft.replica.credentials import Requirement
 
 FIRST_REPORTS_S: Final = 4.0
-"""Time for which `AuthEnable` waits for the members' reports, which they send once a second."""
+"""Time for which `AuthEnable` waits for the members' first status reports, which they send once a
+second.
+"""
 BUILT_IN_PREFIX: Final = "kvraft:"
-"""Marks a built-in role while an ordinary role has the same name."""
+"""Prefix for the name of a built-in role in responses, used while an ordinary role has the same
+name.
+"""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
 NOT_ENABLED: Final = etcd_status(_FAILED, "authentication is not enabled")
@@ -67,7 +71,9 @@ _OF_ENABLING: Final[Mapping[Reason, Status]] = {
 
 
 class AuthService:
-    """Unless `kvraft.api.common.requirements` says otherwise, a method's caller has ADMIN."""
+    """Implements etcd's Auth service. The method table in `kvraft.api.etcd.methods` states the
+    permission that each method needs.
+    """
 
     def __init__(self, calls: Calls, headers: Headers, logins: Logins) -> None:
         self._calls, self._gateway = calls, calls.gateway
@@ -87,9 +93,11 @@ class AuthService:
         return self._with_header(response)
 
     async def _has_etcd_identities(self, context: RequestContext) -> bool:
-        """Return whether the cluster can store common names and roles such as `viewer`.
+        """Return whether the cluster's version supports users identified by a certificate's common
+        name, and ordinary roles with a built-in name such as `viewer`.
 
-        A new cluster starts at an old version, but upgrades while the command waits.
+        Also true if the cluster is about to upgrade: a new cluster starts at an old version, but
+        upgrades while the command waits.
         """
         node = self._gateway.access_controller.node
         version = await self._calls.view(context, lambda state: state.version)
@@ -103,7 +111,9 @@ class AuthService:
     # -- The mode, and logins
 
     async def AuthStatus(self, _request: object, context: RequestContext) -> Any:
-        """Report a dry run as disabled. etcd's revision starts at 1, and ignores enabling."""
+        """Report whether authentication is enabled; dry-run mode counts as disabled. As in etcd,
+        the auth revision starts at 1, and enabling authentication does not change it.
+        """
         access = await self._access(context)
         is_on = access.mode is Mode.ON
         revision = access.revision + (not is_on)
@@ -120,8 +130,8 @@ class AuthService:
             raise status_error(status, error.reason) from None
 
     async def _enable(self, context: RequestContext) -> Any:
-        """Switch access control on. Directly after a start, wait for the members' first reports on
-        their peer ports, because etcd's clients do not retry.
+        """Switch access control on. Just after the cluster has started, retry until the members
+        have sent their first reports about their peer ports, because etcd's clients do not retry.
         """
         command = SetAccess(Mode.ON, for_root=True)
         retry = Retry(self._calls, context, {Reason.MEMBER_SILENT}, FIRST_REPORTS_S)
@@ -137,9 +147,10 @@ class AuthService:
         return await self._apply(context, SetAccess(Mode.OFF), pb.AuthDisableResponse())
 
     async def Authenticate(self, request: pb.AuthenticateRequest, context: RequestContext) -> Any:
-        """Return a token. After `NOT_ENABLED`, etcd's clients continue without one.
+        """Return a token for a user's name and password. After the error `NOT_ENABLED`, etcd's
+        clients continue without a token.
 
-        A dry run gives tokens to valid users, and lets the others continue.
+        In dry-run mode, valid users get a token, and other callers continue without one.
         """
         access, gateway = await self._access(context), self._gateway
         if access.mode is Mode.OFF:
@@ -227,7 +238,9 @@ class AuthService:
     # -- Roles
 
     async def RoleAdd(self, request: pb.AuthRoleAddRequest, context: RequestContext) -> Any:
-        """Add a role. A node of release 0.4 would grant the built-in role of the same name."""
+        """Add a role. The name of a built-in role is rejected until the cluster has been upgraded,
+        because a node of release 0.4 would grant the built-in role instead.
+        """
         name = _given(request.name, NO_ROLE_NAME)
         if name in BUILT_IN_ROLES and not await self._has_etcd_identities(context):
             raise invalid(
@@ -245,7 +258,9 @@ class AuthService:
     async def RoleGrantPermission(
         self, request: pb.AuthRoleGrantPermissionRequest, context: RequestContext
     ) -> Any:
-        """Set a role's permission on a range, in place of its previous one on the same range."""
+        """Set a role's permission on a key range, replacing the role's previous permission on that
+        range.
+        """
         if not request.HasField("perm"):
             raise status_error(NO_PERMISSION)
         grants = grants_on(request.perm.key, request.perm.range_end)
@@ -265,7 +280,8 @@ class AuthService:
     async def RoleGet(self, request: pb.AuthRoleGetRequest, context: RequestContext) -> Any:
         """Return a role's permissions, to an administrator or to a user with that role.
 
-        A built-in role exists here only while a user has it, so that a script can add its own.
+        A built-in role is visible in the etcd API only while a user has it, so that a script can
+        add its own role of the same name.
         """
 
         def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
@@ -303,7 +319,9 @@ def _shown(access: Access, roles: Iterable[str]) -> list[str]:
 
 
 def _found(access: Access, name: str) -> str | None:
-    """Return the stored role that a name means, or None if that role does not exist."""
+    """Return the stored name of the role that an etcd client calls `name`, or None if that role
+    does not exist.
+    """
     if role_of_etcd(name) in access.roles:
         return role_of_etcd(name)
     role = name.removeprefix(BUILT_IN_PREFIX)

@@ -39,7 +39,9 @@ class Urls(NamedTuple):
 
 
 async def _nobody(_address: str) -> None:
-    """Find no waiting node, because a node without a network cannot dial."""
+    """The default for `MemberDirectory.waiting_at`. It returns None, because a node without a
+    network cannot contact other nodes.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +76,9 @@ class ClusterService:
     def __init__(
         self, calls: Calls, headers: Headers, node: Node, others: MemberDirectory, once: Calls
     ) -> None:
-        """`once` submits without retries, because each attempt must derive its change again."""
+        """`once` submits commands without retries, because each attempt at a membership change must
+        be derived from the current configuration.
+        """
         self._calls, self._headers, self._node = calls, headers, node
         self._others, self._once = others, once
 
@@ -124,7 +128,9 @@ class ClusterService:
     async def MemberList(
         self, request: cluster_pb2.MemberListRequest, context: RequestContext
     ) -> Any:
-        """List the members. Like status, a serializable list needs no quorum after a restart."""
+        """List the members. Like the `Status` call, a serializable listing works without a quorum,
+        even after a restart.
+        """
         calls, options = self._calls, LINEARIZABLE
         if not request.linearizable:
             calls, options = self._once, ReadOptions(serializable=True)
@@ -134,7 +140,9 @@ class ClusterService:
     async def MemberAdd(
         self, request: cluster_pb2.MemberAddRequest, context: RequestContext
     ) -> Any:
-        """Add a learner. The request has no name, so the new node must be running already."""
+        """Add a learner. etcd's request has no member name, so the new node must already be running
+        to supply its name.
+        """
         address = _address_of(request.peerURLs)
         present = await self._configuration(context)
         if any(self._peer_address(peer.name) == address for peer in present.peers):
@@ -160,7 +168,9 @@ class ClusterService:
     async def MemberRemove(
         self, request: cluster_pb2.MemberRemoveRequest, context: RequestContext
     ) -> Any:
-        """Remove a member. The response needs no read, because this node may be that member."""
+        """Remove a member. The response is built without a further read, because this node may be
+        the removed member.
+        """
         derived: list[Configure] = []
 
         def change(present: Configure) -> Configure | Refused:
@@ -175,7 +185,9 @@ class ClusterService:
     async def MemberUpdate(
         self, request: cluster_pb2.MemberUpdateRequest, context: RequestContext
     ) -> Any:
-        """Confirm a member's recorded address. Only the member itself can announce another."""
+        """Succeed only if the requested peer address is the member's current one. An address
+        changes only when the member itself announces a new one.
+        """
         present = await self._configuration(context)
         name = self._find(present, request.ID).name
         if (address := _address_of(request.peerURLs)) != self._peer_address(name):

@@ -1,4 +1,6 @@
-"""etcd's Election service. The leader of an election is the first contender of a queue of keys."""
+"""etcd's Election service. Each candidate writes a key, and the candidate with the oldest key is
+the leader.
+"""
 
 from typing import Final
 
@@ -21,7 +23,9 @@ class ElectionService:
     async def Campaign(
         self, request: election_pb2.CampaignRequest, context: RequestContext
     ) -> election_pb2.CampaignResponse:
-        """Wait until the caller is the leader. Unlike etcd, fail if its key is gone by then."""
+        """Wait until the caller is the leader. Unlike in etcd, the call fails if the caller's key
+        has been deleted by then.
+        """
         name = request.name
         winner, won = await self._queues.wait_until_first(
             context, name, request.lease, request.value

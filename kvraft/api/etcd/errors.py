@@ -1,8 +1,8 @@
-"""Errors in etcd's words. etcd clients tell errors apart by their exact code and text.
+"""Translates errors to etcd's status codes and texts, which etcd clients compare exactly.
 
-The status also decides whether a write is applied twice. Go's client sends a write again after
-DEADLINE_EXCEEDED, CANCELLED or `NO_CONNECTION`. So the first two are never used, and the third only
-for a write that has not been applied and never will be.
+The status also decides whether a write is applied twice. etcd's Go client sends a write again after
+DEADLINE_EXCEEDED, CANCELLED or `NO_CONNECTION`. The first two are therefore never used, and the
+third only for a write that has not been applied and never will be.
 """
 
 from collections.abc import Mapping
@@ -13,12 +13,16 @@ from kvraft.core.commands import Outcome, Reason
 
 
 def etcd_status(code: StatusCode, text: str) -> Status:
-    """Return one of etcd's own errors. It has no details, which Go's `errors.Is` would compare."""
+    """Return one of etcd's own errors. It carries no error details, because Go's `errors.Is` would
+    include them in its comparison.
+    """
     return Status(code, f"etcdserver: {text}")
 
 
 def _detailed(code: StatusCode, text: str) -> Status:
-    """Return one of etcd's errors whose text hides the cause, so that the details must name it."""
+    """Return an etcd error with kvraft's error details attached, because etcd's text does not
+    reveal the cause.
+    """
     return etcd_status(code, text)._replace(has_details=True)
 
 
@@ -87,16 +91,22 @@ _BY_REASON: Final[Mapping[Reason, Status]] = {
     Reason.UNKNOWN_RESULT: MAYBE_APPLIED,
     **dict.fromkeys(_UNSERVED, NO_LEADER),
 }
-"""The reasons that etcd has words for. The others keep kvraft's code and text."""
+"""The etcd status for each error reason that has an equivalent in etcd. Other reasons keep kvraft's
+code and text.
+"""
 _WITHOUT_TOKEN: Final = {"none": NO_USER_NAME, "certificate": _DENIED}
-"""The status of UNAUTHENTICATED by the kind of credential. Clients log in after the first."""
+"""The status for an UNAUTHENTICATED request without a token, by its kind of credential. etcd
+clients respond to `NO_USER_NAME` by logging in.
+"""
 _OF_WRITES: Final = {**_BY_REASON, **dict.fromkeys(_UNSERVED, NO_CONNECTION)}
 _OF_STREAMS: Final = {
     **_BY_REASON,
     **dict.fromkeys(_UNSERVED, STOPPED),
     Reason.OVERLOAD: _TOO_MANY._replace(code=StatusCode.UNAVAILABLE),
 }
-"""Clients resume a watch after UNAVAILABLE, but close it after `NO_LEADER` or any other code."""
+"""The statuses for errors on streams. Clients resume a watch after UNAVAILABLE, but close it after
+`NO_LEADER` or any other code.
+"""
 
 
 def translate(error: CallError, table: Mapping[Reason, Status] = _BY_REASON) -> Status:
@@ -112,7 +122,10 @@ def translate(error: CallError, table: Mapping[Reason, Status] = _BY_REASON) -> 
 
 
 def translate_write(error: CallError) -> Status:
-    """Translate for a method that submits one command, and whose later errors are UNKNOWN."""
+    """Like `translate`, for a method that submits one command, but may return `NO_CONNECTION`,
+    after which clients resend the write. That is safe because any error after the command was
+    applied has the outcome UNKNOWN.
+    """
     return translate(error, _OF_WRITES)
 
 

@@ -46,7 +46,9 @@ class EtcdGateway(Gateway):
         requests: RequestLimits,
         fenced_elsewhere: Sequence[str] = (),
     ) -> None:
-        """With `fenced_elsewhere`, the gateway rejects fencing tokens, and names those methods."""
+        """If `fenced_elsewhere` is not empty, this gateway rejects fencing tokens. Its error lists
+        `fenced_elsewhere` as the methods that accept them.
+        """
         super().__init__(access_controller.node, limits, access_controller)
         self._attempts = self._retries = access_controller.node.retries
         self._requests, self._fenced_elsewhere = requests, fenced_elsewhere
@@ -124,7 +126,8 @@ class EtcdGateway(Gateway):
         return self._serving.is_current
 
     def _lacks_own_writes(self) -> bool:
-        """Return whether this node has answered a write that it has yet to apply, and soon can.
+        """Return whether this node has acknowledged a write that it has not applied yet, and can
+        reach a quorum to catch up.
 
         etcd applies a write before it answers, so its clients expect even a serializable read from
         the same node to show the write.

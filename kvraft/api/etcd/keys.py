@@ -52,14 +52,18 @@ _FILTERED_STREAM: Final = Status(
 
 
 def _options_of(*ranges: kv_pb2.RangeRequest) -> ReadOptions:
-    """Return the consistency of a read. A lagging node waits for a revision that a range names."""
+    """Return the read options for range requests. For a serializable read, a lagging node waits
+    until it has the highest revision that the requests name.
+    """
     if not ranges or not all(each.serializable for each in ranges):
         return LINEARIZABLE
     return ReadOptions(serializable=True, min_revision=max(each.revision for each in ranges))
 
 
 def _after(result: EtcdResult) -> ReadOptions:
-    """Return the options of a read that sees a write, which a follower may have yet to apply."""
+    """Return read options that wait for the revision of the write `result`, which a follower may
+    not have applied yet.
+    """
     return ReadOptions(serializable=True, min_revision=result.revision)
 
 
@@ -165,11 +169,15 @@ class KeyValueService:
         return CommandCall(command, self._write_deleted)
 
     def compact(self, request: kv_pb2.CompactionRequest) -> CommandCall[kv_pb2.CompactionResponse]:
-        """Refuse reads below a revision from now on. `physical` has nothing to wait for."""
+        """Reject reads below the given revision from now on. The request's `physical` flag is
+        ignored, because there is no physical compaction to wait for.
+        """
         return CommandCall(Compact(request.revision), self._write_compacted)
 
     def _write_compacted(self, response: Any, answer: Answer | RequestFailure) -> LongResponse:
-        """Answer once this node has applied the compaction, which no revision would show."""
+        """Respond once this node has applied the compaction. A compaction creates no revision to
+        wait for, so the response waits for a linearizable read.
+        """
         self._write_header(response, answer)
         return LongResponse(lambda _: _built(response), self._limits, LINEARIZABLE)
 

@@ -36,7 +36,9 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 TTL_MIN_S: Final = 2
 """A shorter TTL is raised to this one, as in etcd with its default election timeout."""
 CHECKED_KEYS: Final = 2_000
-"""A step of listing the leases ends once it has checked the right to this many keys."""
+"""One step of listing the leases ends once it has checked the caller's read permission on this many
+keys.
+"""
 
 
 class LeaseService:
@@ -85,12 +87,14 @@ class LeaseService:
     def leases(self, _: lease_pb2.LeaseLeasesRequest) -> ReadCall[lease_pb2.LeaseLeasesResponse]:
         """List the granted leases in the order in which they expire.
 
-        As in etcd, the caller must be allowed to read the keys of all of them.
+        As in etcd, the caller must be allowed to read the keys of all leases.
         """
         after, size = 0, self._calls.limits.lease_page
 
         def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
-            """Check the next page, and shorten it to bound the number of keys in one step."""
+            """Check that the caller may see the keys of the next page of leases. Shorten the page
+            to bound the number of keys checked in one step.
+            """
             nonlocal size
             if sees_all_keys(rights):
                 return None

@@ -12,7 +12,9 @@ from kvraft.core.rights import AccessDenial, Rights, lacks
 from kvraft.etcd.permission_pb2 import Permission
 
 _ALL: Final = b"\0"
-"""As a key, the first of all keys. As the end of a range, no upper bound."""
+"""etcd's special key. As the start of a range, it means the lowest key; as the end, it means no
+upper bound.
+"""
 VERBS: Final[dict[int, tuple[Verb, ...]]] = {
     Permission.READ: (Verb.READ,),
     Permission.WRITE: (Verb.WRITE,),
@@ -31,7 +33,9 @@ def grants_on(key: bytes, range_end: bytes) -> dict[Verb, Grant]:
 
 
 def permissions_of(grants: Iterable[Grant]) -> list[Permission]:
-    """Return a role's rights to keys. etcd's API cannot express the other verbs."""
+    """Convert a role's grants to etcd permissions. Grants other than reading keys, writing keys and
+    ADMIN are omitted, because etcd's API cannot express them.
+    """
     ranges: dict[tuple[bytes, bytes | None], set[Verb]] = {}
     for verb, start, end in grants:
         if verb is Verb.ADMIN:
@@ -49,7 +53,9 @@ def permissions_of(grants: Iterable[Grant]) -> list[Permission]:
 
 
 def txn_denial(txn: EtcdTxn, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
-    """Check a transaction without writes: both of its branches, at every depth."""
+    """Return the denial, if any, for a read-only transaction. Both branches are checked, including
+    all nested transactions.
+    """
     needs = (Grant(Verb.READ, *each) for each in _ranges_of(txn))
     return next((lacks(rights, each) for each in needs if not rights.allows(*each)), None)
 

@@ -33,7 +33,9 @@ Call = Callable[[str, Any, RequestContext], Awaitable[Any]]
 
 
 def recipe_error(text: str, reason: Reason = Reason.INVALID) -> CallError:
-    """Return an error of the Go client's recipes, to which etcd gives no status code."""
+    """Return an error of the Go client's lock and election code, to which etcd gives no status
+    code.
+    """
     return status_error(Status(StatusCode.UNKNOWN, text), reason)
 
 
@@ -66,13 +68,17 @@ class Contender(NamedTuple):
     created: int
     """The revision that created the key, which decides its position."""
     header: ResponseHeader
-    """The header of this call's write. An earlier call may have created the key."""
+    """The response header of this call's write. Its revision can differ from `created`, because an
+    earlier call may have created the key.
+    """
     is_first: bool
     """Whether the key was first when this call wrote it."""
 
 
 class Queues:
-    """Runs the recipe through the KV and Lease services."""
+    """Implements etcd's queueing algorithm for locks and elections on top of the KV and Lease
+    services.
+    """
 
     def __init__(self, calls: Calls, call: Call) -> None:
         self._gateway, self._limits = calls.gateway, calls.limits
@@ -80,10 +86,10 @@ class Queues:
         self._departures: set[asyncio.Task[None]] = set()
 
     async def call(self, method: str, request: Any, context: RequestContext) -> Any:
-        """Call a method as one step of a longer call.
+        """Call an etcd method as one step of a lock or election call.
 
-        The step has a deadline of its own. The client's could leave a write's outcome unknown. As
-        in etcd, a rejection keeps its text but loses its status code.
+        The step has its own deadline, because the client's deadline could interrupt a write and
+        leave its outcome unknown. As in etcd, a rejection keeps its text but loses its status code.
         """
         step = context._replace(received_at=self._gateway.now(), timeout=None)
         try:
@@ -134,7 +140,10 @@ class Queues:
     async def _wait(
         self, context: RequestContext, name: bytes, contender: Contender
     ) -> ResponseHeader | None:
-        """Watch only the contender's own key and its predecessor, so that a release wakes one."""
+        """Wait until the contender is first, and return the header of that state; None if its key
+        was deleted. Only the contender's own key and its predecessor are watched, so that a release
+        wakes a single waiter.
+        """
         predecessor = oldest_key(name, keys_only=True)
         predecessor.sort_order = RangeRequest.DESCEND
         predecessor.max_create_revision = contender.created - 1
@@ -216,7 +225,9 @@ class Queues:
     async def _deliver(
         self, watcher: Watcher, on_change: Callable[[Change], Awaitable[bool]]
     ) -> bool:
-        """Pass a watch's pending events to `on_change`, and return whether that has seen enough."""
+        """Pass a watch's pending events to `on_change`. Stop and return True as soon as `on_change`
+        returns True.
+        """
         scheduler = self._gateway.scheduler
         while (message := await next_message(watcher, scheduler)) is not None or watcher.is_behind:
             for change in () if message is None else message.changes:

@@ -77,7 +77,9 @@ def is_in_key_order(request: _Range) -> bool:
 
 
 def point_of(request: _Range, machine: StateMachine) -> HistoryPoint:
-    """Return the state that a range outside a transaction reads, or raise CallError."""
+    """Return the point in the history at which a standalone range request reads. Raise CallError if
+    the requested revision is unavailable.
+    """
     if request.revision <= 0:
         return HistoryPoint(machine.revision)
     require(machine.refuse_revision(request.revision))

@@ -10,7 +10,9 @@ R = TypeVar("R", bound=Result)
 
 
 def result_of(answer: Answer | RequestFailure, kind: type[R]) -> R:
-    """Return a command's result, which a retry gets unchanged. Raise CallError on failure."""
+    """Return a command's result, which is the same for a retry as for the first attempt. Raise
+    CallError if the command failed.
+    """
     if isinstance(answer, RequestFailure):
         raise failure_error(answer)
     result = answer.result.result if isinstance(answer.result, Replayed) else answer.result

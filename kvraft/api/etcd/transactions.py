@@ -30,7 +30,9 @@ from kvraft.core.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES, RANGE_READ_KEYS
 from kvraft.etcd import kv_pb2
 
 LIST_ENTRIES: Final = 128
-"""etcd's limit on each list of a transaction. A nested transaction gets what its parent leaves."""
+"""etcd's limit on a transaction's comparisons, and on the operations of each branch. A nested
+transaction may use only the part of the limit that its parent has left.
+"""
 
 _INVALID: Final = StatusCode.INVALID_ARGUMENT
 VALUE_PROVIDED: Final = etcd_status(_INVALID, "value is provided")
@@ -86,7 +88,9 @@ def _compare(given: _Compare) -> Compare:
 
 
 def _above(limit: int, what: str) -> CallError:
-    """Return etcd's error for a long transaction, with details that name kvraft's own limit."""
+    """Return etcd's "too many operations" error, with details that state the kvraft limit that was
+    exceeded.
+    """
     text = f"a transaction may have at most {limit} {what}"
     status = TOO_MANY_OPERATIONS._replace(has_details=True)
     return CallError(Reason.TOO_MANY_ENTRIES, Outcome.NOT_APPLIED, text, limit=limit, status=status)
@@ -150,7 +154,9 @@ def needs_history(step: Step) -> bool:
 def fill_txn(
     response: kv_pb2.TxnResponse, request: kv_pb2.TxnRequest, steps: Iterator[Step]
 ) -> None:
-    """Fill in the response to a transaction of which no step needs the history."""
+    """Fill in the response to a transaction whose results contain no keys, and so need no read of
+    the history.
+    """
     response.succeeded = succeeded = next(steps).outcome > 0
     for operation in request.success if succeeded else request.failure:
         into = response.responses.add()

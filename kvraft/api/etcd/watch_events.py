@@ -14,7 +14,9 @@ from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
 from kvraft.scheduler import Priority, Scheduler
 
 _FIRST_ENCODING: Final = 2
-"""Index of the first of etcd's two entries in `Change.encoded`."""
+"""Index of the etcd API's two slots in the cache `Change.encoded`: the event without the previous
+value, then the event with it.
+"""
 
 
 class Creation(NamedTuple):
@@ -54,7 +56,9 @@ def creation_of(
 
 
 def _keys(start: bytes, end: bytes | None) -> tuple[Kind, bytes, bytes | None]:
-    """Describe the keys as kvraft's own API would. The hub finds a single key fastest."""
+    """Classify a key range as a single key, a prefix or a range, as in kvraft's own API. Events
+    find the watches of a single key fastest.
+    """
     if end == start + b"\0":
         return Kind.KEY, start, None
     if start == b"\0" and end is None:
@@ -87,7 +91,9 @@ def fill_key_value(into: mvcc_pb2.KeyValue, key: bytes, record: Record) -> None:
 
 
 async def next_message(watcher: Watcher, scheduler: Scheduler) -> Message | None:
-    """Return the watch's next message, or None if none is ready. Past events are bulk work."""
+    """Return the watch's next message, or None if none is ready. Past events are read at the
+    scheduler's bulk priority.
+    """
     if watcher.is_behind:
         await scheduler.pause(Priority.BULK)
     return watcher.take()

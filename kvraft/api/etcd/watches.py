@@ -24,16 +24,21 @@ from kvraft.replica.watches import Change, EventsDroppedError, Message, Watcher
 from kvraft.scheduler import Priority
 
 NO_WATCH: Final = -1
-"""The watch ID of a refusal, and of a progress report for all watches of a stream."""
+"""The watch ID in the response to a rejected create request, and in a progress notification for all
+watches of a stream.
+"""
 REQUESTS_AT_ONCE: Final = 16
-"""A stream handles this many further requests that have arrived before it sends events again."""
+"""After each request, a stream handles up to this many further requests that have already arrived,
+before it sends events again.
+"""
 EVENTS_PER_STEP: Final = 100
 """Number of events that a stream encodes before it asks the scheduler for more time (0.3 ms)."""
 COMPACTED_IDS: Final = 64
 """Number of compacted watches whose cancellation a stream still confirms, as etcd does."""
 SEPARATE_RESPONSES: Final = 100
 """As in etcd, each new revision has its own response, because some programs read only a response's
-first event. Revisions are combined if one delivery to equal watches would take more responses.
+first event. Revisions are combined if their number, times the number of watches that share their
+events, exceeds this limit.
 """
 HEADER_BYTES: Final = 100
 """Upper bound on the size of a response without its events."""
@@ -191,7 +196,9 @@ class WatchStream:
         await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
 
     async def _request_progress(self) -> None:
-        """Owe a report, which includes the writes that this node has answered if that is quick."""
+        """Mark a progress notification as due. First wait briefly for this node to apply the writes
+        that it has acknowledged, so that the notification covers them.
+        """
         if self._gateway.revision < self._gateway.answered_revision:
             await self._gateway.catch_up(self._context)
         self._owes_progress = True
@@ -327,7 +334,9 @@ class WatchStream:
     async def _encode_large(
         self, rest: Iterator[Change], changes: deque[Change], room: int, *, previous: bool
     ) -> bytes:
-        """Like `_encode`, but refill `changes` from the rest of a large revision."""
+        """Like `_encode`, but refill `changes` from `rest`, the remaining events of a large
+        revision.
+        """
         events = bytearray()
         async with self._encoding_large:
             while changes:

@@ -30,15 +30,19 @@ Send = Callable[[T], Awaitable[None]]
 
 
 class Responses(NamedTuple):
-    """Small responses in their order, some of which may be repetitions."""
+    """A sequence of small responses, each identified by a key. A repeated key stands for the same
+    response.
+    """
 
     keys: Sequence[int]
     message: Callable[[int], Any]
-    """Returns the response for a key. Its next call may change the same object."""
+    """Returns the response for a key. The next call may reuse and modify the returned object."""
 
 
 class Bursts(ABC):
-    """A frontend's iterator of requests that can also pass many small messages at once."""
+    """A frontend's request iterator that can also receive and send many small messages in one
+    batch.
+    """
 
     __slots__ = ()
 
@@ -52,7 +56,9 @@ class Bursts(ABC):
 
 
 def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
-    """Take up to `most` further requests that have arrived, if the frontend can tell."""
+    """Return up to `most` requests that have already arrived, without waiting. The result is empty
+    if the frontend does not support batches.
+    """
     return requests.take_arrived(most) if isinstance(requests, Bursts) else []
 
 
@@ -142,7 +148,9 @@ class Calls:
         return found[0]
 
     def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> "asyncio.Task[None]":
-        """Run a part of a handler in a task of its own, which is paced like the handler."""
+        """Run a part of a handler in a separate task, which the scheduler throttles like the
+        handler itself.
+        """
         scheduler = self.gateway.scheduler
         origin = scheduler.origin
 

@@ -35,7 +35,8 @@ class CommandCall(Generic[Into]):
 
     command: Command
     write: Callable[[Into, Answer | RequestFailure], LongResponse | None]
-    """Fills in the response, or returns a long response that replaces it."""
+    """Fills in the response message, or returns a `LongResponse` that builds the response in steps.
+    """
 
 
 @value
@@ -43,10 +44,13 @@ class ReadCall(Generic[Into]):
     """A call that reads the state machine, with the consistency given by `options`."""
 
     write: Callable[[Into, StateMachine], LongResponse | None]
-    """Fills in the response, or returns a long response that replaces it."""
+    """Fills in the response message, or returns a `LongResponse` that builds the response in steps.
+    """
     options: ReadOptions = LINEARIZABLE
     requirement: Requirement = ADMIN
-    """What the caller needs in the state that `write` gets."""
+    """The permission that the caller needs. It is checked against the state that is passed to
+    `write`.
+    """
 
 
 @value
@@ -65,7 +69,7 @@ Call = CommandCall[Any] | ReadCall[Any] | AcquireCall[Any]
 def long_read(
     response: LongResponse, options: ReadOptions, requirement: Requirement
 ) -> ReadCall[Any]:
-    """Return a read whose response is always a long response."""
+    """Return a read call whose response is always built in steps, by the given `LongResponse`."""
     return ReadCall(lambda _response, _machine: response, options, requirement)
 
 
@@ -102,7 +106,7 @@ class Execution:
         context: RequestContext,
         on_ready: Callable[[Any], None] = _ignore,
     ) -> None:
-        """`on_ready` gets this object whenever `respond` should be called."""
+        """`on_ready` is called with this execution whenever its owner should call `respond`."""
         self._gateway, self._slices, self._on_ready = gateway, slices, on_ready
         self.context = context
         self.work: Call | None = None
@@ -114,7 +118,9 @@ class Execution:
         self._pending: Cancellable | None = None
 
     def start(self) -> None:
-        """Pass the work, if there is any, to the node. `respond` raises any CallError."""
+        """Pass `work`, if it is set, to the node. A CallError is not raised here, but later by
+        `respond`.
+        """
         gateway, work = self._gateway, self.work
         try:
             if isinstance(work, CommandCall):
@@ -155,10 +161,11 @@ class Execution:
         self._on_ready(self)
 
     def respond(self, into: Any) -> Any:
-        """Return the next response or raise CallError; return None to wait for `on_ready`.
+        """Return the next response or raise CallError. None means that the owner must wait for
+        `on_ready`.
 
-        The response is the empty message `into` after it was filled in. Only a long response is
-        another message, or an `EncodedResponse`. Further responses follow while `end` is None.
+        Usually the method fills in the empty message `into` and returns it. A `LongResponse` yields
+        a different message, or an `EncodedResponse`. Further responses follow while `end` is None.
         """
         work, outcome = self.work, self.outcome
         if outcome is None:
@@ -212,7 +219,9 @@ class Execution:
         return response
 
     async def response(self, response_type: Callable[[], Any]) -> Any:
-        """Wait for the next response in a task. This replaces `on_ready`."""
+        """Await the next response. Code that runs in a task uses this method instead of the
+        `on_ready` callback.
+        """
         ready = asyncio.Event()
         self._on_ready = lambda _: ready.set()
         while (response := self.respond(response_type())) is None:
@@ -237,6 +246,8 @@ class Execution:
 
 
 def _unknown_after(error: CallError) -> CallError:
-    """Report an unknown outcome: any other error would say that the write had no effect."""
+    """Return the error for a write that was applied but whose response could not be built. Its
+    outcome is UNKNOWN, because any other error would say that the write had no effect.
+    """
     text = f"the write was applied, but its response could not be built: {error.message}"
     return CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, limit=error.limit)

@@ -60,7 +60,8 @@ class GetState(Protocol):
     def __call__(self, requirement: Requirement | None = None, /) -> StateMachine:
         """Return the state machine for an immediate read, or raise the read's error.
 
-        Each call checks the caller's rights in that state. `requirement` replaces the read's own.
+        Each call checks the caller's permissions in that state. If `requirement` is given, it is
+        checked instead of the permission with which the read was started.
         """
 
 
@@ -90,7 +91,8 @@ class Gateway:
         credential: Credential = ABSENT,
         method: str = "",
     ) -> RequestContext:
-        """Create the context of a new request; raise CallError if it names another cluster.
+        """Create the context of a new request. Raise CallError if the request names a different
+        cluster.
 
         The cluster name is checked per request, because a client may reconnect between requests.
         """
@@ -105,10 +107,12 @@ class Gateway:
         return RequestContext(caller, cluster, self.now(), timeout, metadata, credential, method)
 
     def admitted(self, credential: Credential) -> Credential:
-        """Return the credential for a new call. A login's lifetime is judged at this moment.
+        """Return the credential to use for a new call. A login's expiry is checked now, at the
+        start of the call.
 
-        Until the cluster can store logins, the token that is derived from a password is all that a
-        login can return. Afterwards, that token would bypass the lifetime.
+        If logins have a lifetime, a token derived directly from a password would bypass it, and so
+        counts as expired. The exception is a cluster whose version cannot store logins yet, because
+        a login can then return no other token.
         """
         node = self._node
         if credential.login is not None:
@@ -119,7 +123,9 @@ class Gateway:
         return credential
 
     def admitting(self, handler: Handler) -> Handler:
-        """Wrap a handler to check the call's metadata. kvraft's own API declares none."""
+        """Return the handler unchanged. The etcd gateway overrides this method to check the call's
+        metadata, which kvraft's own API does not need.
+        """
         return handler
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
@@ -141,7 +147,9 @@ class Gateway:
     def _submit_audited(
         self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
     ) -> None:
-        """Submit a command without a handle, so that a client cannot escape the log by leaving."""
+        """Submit a command that the audit log records. The command cannot be cancelled, so that a
+        client cannot avoid the audit record by disconnecting.
+        """
         controller, node = self.access_controller, self._node
         rights = partial(controller.rights, context)
 
@@ -207,9 +215,10 @@ class Gateway:
             await self._wait(context, _LOCAL, PUBLIC)
 
     async def catch_up(self, context: RequestContext) -> None:
-        """Apply the acknowledged writes if a quorum confirms them promptly, and never fail.
+        """Wait briefly for this node to apply all acknowledged writes. If no quorum answers in
+        time, return without an error.
 
-        A follower learns of a commit some milliseconds after the client that wrote.
+        A follower learns of a commit some milliseconds after the client that made the write.
         """
         if self._node.quorum_reachable():
             left = min(FRESH_STATE_WAIT_S, context.remaining(self.now()) or inf)
@@ -286,7 +295,9 @@ class Gateway:
 
     @property
     def merges_keepalives(self) -> bool:
-        """Whether the cluster's version has `RenewLeases`."""
+        """Whether the cluster's version supports `RenewLeases`, which renews several leases in one
+        command.
+        """
         return self._node.machine.version >= MANY_LEASES_SINCE
 
     def since_applied_ms(self) -> int:
@@ -310,7 +321,8 @@ class Gateway:
     def rejects_write(self, left_s: float, coming: int) -> bool:
         """Return whether a write of this API would fail with OVERLOAD.
 
-        The write has `left_s` until its deadline, and `coming` calls will be started before it.
+        The write has `left_s` seconds until its deadline, and `coming` is the number of calls that
+        will start before it.
         """
         del left_s, coming
         return False
@@ -331,7 +343,9 @@ class Gateway:
             header.age_ms = ceil(self._age_ms())
 
     def note_missed(self, start: int) -> None:
-        """Note for this node's warnings that a watch's next revision is compacted."""
+        """Record that a watch needed a revision that has been compacted, so that the node can warn
+        about it.
+        """
         self._node.machine.note_missed(start - 1)
 
     def watch_error(self, end: WatchEnd) -> CallError:

@@ -1,7 +1,7 @@
 """Serves a stream of lease keepalives for either API, and answers them in their order of arrival.
 
-Keepalives that arrive together share one call, and its repetitions of a lease count once. A client
-that repeats unanswered keepalives therefore costs a node that is behind very little.
+Keepalives that arrive together share one command, which renews each lease only once. A client that
+repeats unanswered keepalives therefore adds very little load to a node that has fallen behind.
 """
 
 import asyncio
@@ -25,13 +25,14 @@ from kvraft.replica.keepalives import result_for
 from kvraft.replica.outcomes import Answer, RequestFailure
 
 _NOT_RENEWED = frozenset({0, SKIPPED})
-"""The TTLs for which a lease gets a command of its own. That command is authorized and audited in
-full, and it cannot overtake the queued command that grants the lease.
+"""The TTL results with which a batched renewal reports that it did not renew a lease. Such a lease
+gets a separate command, which is fully authorized and audited, and cannot overtake a queued command
+that grants the lease.
 """
 
 
 class KeepAliveMessages(NamedTuple):
-    """The messages of one API."""
+    """The keepalive message types of kvraft's or etcd's API, and how to fill in a response."""
 
     lease_field: str
     """The name of the lease ID in a request and in a response."""
@@ -113,7 +114,9 @@ class KeepAliveStream:
             self._asked.put_nowait(None)
 
     def _submit(self, requests: list[Any]) -> None:
-        """Start one call for some requests, or one for each if an ID is invalid."""
+        """Renew the leases of several requests with one command. Use one command per request if a
+        lease ID is invalid or the cluster's version cannot batch renewals.
+        """
         kinds = list(map(type, requests))
         readable = requests[: kinds.index(Unreadable)] if Unreadable in kinds else requests
         lease_ids = list(map(attrgetter(self._messages.lease_field), readable))

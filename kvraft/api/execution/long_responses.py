@@ -17,10 +17,10 @@ from kvraft.scheduler import Priority, Scheduler
 LARGE_BYTES: Final = 256 << 10
 """A response that is expected to reach this size counts as large."""
 FIRST_STEPS: Final = 8
-"""Most steps in a response's first slice, which runs at the priority of the caller."""
+"""Maximum number of steps in a response's first time slice, which runs at the caller's priority."""
 PATIENCE: Final = 16
-"""After a slice, a large response keeps its place for this many event loop iterations while its
-owner has not asked for the next slice. A client that stops reading thus delays no other client.
+"""Number of event loop iterations for which a large response keeps its queue position if its owner
+does not ask for the next slice. A client that stops reading thus does not block other clients.
 """
 JOINED_BYTES: Final = 16 << 10
 """Adjacent parts of an encoded response are joined up to this size."""
@@ -65,9 +65,13 @@ class Workspace:
     """The state that a long response is built from, and the memory that the response uses."""
 
     get_state: GetState
-    """Checks the caller's rights again, which otherwise happens only before each slice."""
+    """Returns the current state after checking the caller's permissions again. Otherwise they are
+    checked only before each time slice.
+    """
     machine: StateMachine
-    """A snapshot can replace the state machine during any pause."""
+    """The current state machine. Installing a snapshot can replace it whenever the generator
+    yields.
+    """
     limits: ServiceLimits
     response_bytes: int = 0
     other_bytes: int = 0
@@ -83,7 +87,9 @@ change at that point. The generator of a stream also yields each message but the
 
 
 class LongResponse:
-    """Runs a generator in slices. Each slice after the first is built by the scheduler."""
+    """Builds a response by running a generator in time slices. The first slice runs at once, and
+    the scheduler runs the others.
+    """
 
     def __init__(
         self,
@@ -91,14 +97,18 @@ class LongResponse:
         limits: ServiceLimits,
         options: ReadOptions = LINEARIZABLE,
     ) -> None:
-        """After a write, `options` are those of the read that waits for the write to be applied."""
+        """For the response to a write, `options` configure the read that waits until this node has
+        applied the write.
+        """
         self._build, self._limits, self.options = build, limits, options
         self.built_bytes = 0
         """The memory that the incomplete response holds."""
         self.expected_bytes = 0
         self.is_complete = False
         self.is_held_back: Callable[[], bool] = bool
-        """The owner's test of whether its client is behind. A queued slice is then left out."""
+        """A callback that returns whether the client is behind in reading responses. While it
+        returns True, a queued slice is skipped.
+        """
         self._source: tuple[GetState, SliceQueue, Callable[[], None]] | None = None
         self._running: tuple[Workspace, Building] | None = None
         self._result: Any = None
@@ -109,7 +119,9 @@ class LongResponse:
         return self.expected_bytes >= LARGE_BYTES
 
     def begin(self, get_state: GetState, queue: "SliceQueue", on_slice: Callable[[], None]) -> None:
-        """Allow the first slice. `on_slice` is called after each slice that was queued."""
+        """Prepare the response, so that `take` can build its first slice. `on_slice` is called
+        after each later slice.
+        """
         self._source = get_state, queue, on_slice
 
     def take(self) -> Any:
@@ -172,8 +184,8 @@ class SliceQueue:
     """Passes the slices of a node's long responses to the scheduler.
 
     Large responses are completed one after another, because growing all of them at once could
-    exhaust the memory budget. The oldest alternates with the smallest, which thus never waits for a
-    huge response.
+    exhaust the memory budget. Slices alternate between the oldest and the smallest large response,
+    so that the smallest never waits for a huge one to finish.
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -185,7 +197,7 @@ class SliceQueue:
         self._is_scheduled = False
 
     def add(self, response: LongResponse) -> None:
-        """Have one slice of a response built."""
+        """Schedule the next slice of a response."""
         self._waiting.add(response)
         if not response.is_large:
             self.scheduler.soon(Priority.BULK, partial(self._build, response))

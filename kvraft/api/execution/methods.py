@@ -54,7 +54,9 @@ class MessageLimits(NamedTuple):
     receive_bytes: int
     send_bytes: int
     receiver: str = "SERVER: Received"
-    """The start of the text for an oversized request. The default is that of grpcio's server."""
+    """The prefix of the error message for an oversized request. The default matches grpcio's
+    server.
+    """
 
     def request_status(self, size: int) -> Status:
         """Return the status for an oversized request."""
@@ -78,7 +80,9 @@ class MethodSpec:
     function: Callable[..., Any]
     kind: Kind
     right: Requirement | Unchecked
-    """The right that the caller needs for the call, and for its reads that state no other."""
+    """The permission that the caller needs to start the call. It also applies to each of the call's
+    reads that does not specify its own requirement.
+    """
     _: KW_ONLY
     sizes: MessageLimits
     http_paths: tuple[str, ...] = ()
@@ -94,8 +98,8 @@ class MethodSpec:
     is_polled: bool = False
     """Whether the console polls the method, and so omits it from its graph of requests."""
     is_shed: bool = False
-    """Whether an overloaded node rejects a call without decoding it. A method that releases a lock
-    or a lease is never shed.
+    """Whether an overloaded node may reject calls of this method without decoding them (load
+    shedding). A method that releases a lock or a lease is never shed.
     """
     renews: bool = False
     """Whether the requests are keepalives. They are cheap, and other input must not delay them."""
@@ -104,11 +108,13 @@ class MethodSpec:
     metadata_keys: tuple[str, ...] = ()
     """The keys of the metadata that the function gets in its request context."""
     checks_cluster: bool = True
-    """Whether a call fails if it names another cluster."""
+    """Whether a call fails if it names a cluster other than this node's."""
     translate: Callable[[CallError], Status] = field(default=translate)
     """Returns the status with which the method's API reports an error."""
     is_etcd: bool = False
-    """Whether the method's clients send a write again after a timeout or a cancellation."""
+    """Whether the method belongs to etcd's API, whose clients resend a write after a timeout or a
+    cancellation.
+    """
     encode: Callable[[Any], bytes] = field(default=methodcaller("SerializeToString"))
     """Encodes a response. It is `bytes` if the function's responses are already encoded."""
 

@@ -29,15 +29,20 @@ from kvraft.core.commands import Outcome, Reason
 from kvraft.scheduler import Job, Priority
 
 FAIR_SHARE_COUNT: Final = 4
-"""Addresses with up to this many connections or calls count as equal, and give way last."""
+"""Addresses that hold at most this many connections or calls are treated equally, and are evicted
+last.
+"""
 FAIR_SHARE_BYTES: Final = 64 << 10
-"""The same threshold for buffered bytes."""
+"""Addresses that hold at most this many buffered bytes are treated equally, and are evicted last.
+"""
 FORGET_S: Final = 60.0
-"""An allowance forgets all evictions after this long without another."""
+"""An allowance resets its eviction counts after this long without an eviction."""
 REMEMBERED_SOURCES: Final = 4_096
 """Maximum number of addresses whose evictions an allowance remembers."""
 REVIEW_S: Final = 1.0
-"""Interval at which the node reviews all reservations, and writes evictions to the audit log."""
+"""Interval at which the node rechecks the credentials of all reservations, and writes evictions to
+the audit log.
+"""
 AUDITED_SOURCES: Final = 10
 """Maximum number of addresses with an audit line of their own in one review."""
 
@@ -50,11 +55,15 @@ class _Share:
     def __init__(self, evictions: int) -> None:
         self.reservations: OrderedDict[Reservation, None] = OrderedDict()
         self.used = evictions
-        """The sum of the reservations, and of the address's evictions before it held any."""
+        """The total amount of the address's reservations, plus its count of recent evictions at the
+        time when this share was created.
+        """
 
 
 class Allowance:
-    """The amount of one resource that all strangers together may hold."""
+    """The amount of one resource that all strangers (callers without a valid credential) may hold
+    together.
+    """
 
     def __init__(
         self, resource: str, limit: int, fair_share: int, on_evicted: Callable[[str, str], None]
@@ -73,7 +82,9 @@ class Allowance:
         self._is_due = False
 
     def record(self, reservation: "Reservation", amount: int) -> None:
-        """Set a reservation's amount. Any excess is evicted in the next event loop iteration."""
+        """Set the amount that a reservation holds. If the total then exceeds the limit,
+        reservations are evicted in the next event loop iteration.
+        """
         before, source = self._amounts.get(reservation, 0), reservation.source
         if amount == before:
             return
@@ -135,7 +146,9 @@ class Allowance:
 
 
 class Reservation:
-    """One connection or call. Its owner must call `close` when it ends."""
+    """Tracks the resources of one connection or call, which count against an allowance while the
+    caller has no valid credential. The owner must call `close` when the connection or call ends.
+    """
 
     __slots__ = (
         "_address",
@@ -166,12 +179,14 @@ class Reservation:
         self.review()
 
     def present(self, credential: Credential) -> None:
-        """Replace the credential by which the caller is judged."""
+        """Replace the credential that determines whether the caller is a stranger."""
         self.credential = credential
         self.review()
 
     def review(self, includes: Callable[[Credential], bool] | None = None) -> None:
-        """Judge the caller again. `includes` is a cached form of `Strangers.includes`."""
+        """Check again whether the caller is a stranger. `includes` is an optional cached version of
+        `Strangers.includes`.
+        """
         if self in self._strangers.reservations:
             self._count(is_stranger=(includes or self._strangers.includes)(self.credential))
 
@@ -189,7 +204,9 @@ class Reservation:
             self.hold(self._bytes + size)
 
     def is_over_share(self) -> bool:
-        """Return whether the caller is one of many strangers at its address, and so can wait."""
+        """Return whether the caller is a stranger whose address holds more than its fair share. The
+        work of such a caller gets a low priority.
+        """
         if not self.is_stranger:
             return self._was_over_share  # the end of its call can wait too
         calls = self._strangers.calls
@@ -215,7 +232,7 @@ class Reservation:
 
 
 class Strangers:
-    """The allowances of one node."""
+    """A node's limits on the connections, calls and buffers of unauthenticated callers."""
 
     def __init__(self, gateway: Gateway, limits: ServiceLimits) -> None:
         self._gateway, self._access_controller, self._limits = (
@@ -227,7 +244,9 @@ class Strangers:
         self.calls = self._allow("calls", limits.stranger_calls, FAIR_SHARE_COUNT)
         self.buffers = self._allow("buffer_bytes", limits.stranger_bytes, FAIR_SHARE_BYTES)
         self.reservations: set[Reservation] = set()
-        """All open reservations, including those of users, whose credentials can end."""
+        """All open reservations. Those of authenticated users are included, because a credential
+        can expire or be revoked.
+        """
         self.connections: dict[int, Reservation] = {}
         """The reservations of the open connections, by file descriptor."""
         self._evicted: Counter[tuple[str, str]] = Counter()
@@ -264,7 +283,9 @@ class Strangers:
         return ListenerAllowance(self, self._allow(f"{name}_connections", most, FAIR_SHARE_COUNT))
 
     def reservation_of(self, transport: asyncio.BaseTransport) -> Reservation:
-        """Return a connection's reservation, which is closed unless a listener has admitted it."""
+        """Return a connection's reservation. A connection that no listener has admitted gets a
+        reservation that is already closed.
+        """
         sock = transport.get_extra_info("socket")
         if sock is None or (reservation := self.connections.get(sock.fileno())) is None:
             reservation = self.call("", ABSENT, transport.close)
@@ -278,7 +299,7 @@ class Strangers:
         return CallError(Reason.OVERLOAD, outcome, f"{text} or bytes on this node", advice=advice)
 
     def track(self, reservation: Reservation) -> None:
-        """Review a new reservation regularly."""
+        """Add a new reservation to those whose credentials are rechecked periodically."""
         self.reservations.add(reservation)
         self._reviewing.wake_in(REVIEW_S)
 

@@ -44,7 +44,7 @@ class MethodStatistics:
     __slots__ = ("ends", "is_polled", "name", "seconds", "untimed", "waits")
 
     def __init__(self, name: str, *, waits: bool = False, is_polled: bool = False) -> None:
-        """`MethodSpec` explains the flags."""
+        """`waits` and `is_polled` have the same meaning as in `MethodSpec`."""
         self.name, self.waits, self.is_polled = name, waits, is_polled
         self.ends = dict.fromkeys(REASONS, 0)
         """Number of finished requests, by result (OK or an error reason)."""

@@ -63,12 +63,16 @@ class DataMethod:
 
 
 class DataCall(Execution):
-    """A call of a `DataMethod`. Its owner calls `prepare` instead of setting the work."""
+    """One call of a `DataMethod`. Unlike with a plain `Execution`, the owner calls `prepare`
+    instead of setting `work`.
+    """
 
     __slots__ = ("_method", "_statistics")
 
     def prepare(self, method: DataMethod, request: Any) -> None:
-        """Count the call, and convert its request. `respond` raises any CallError."""
+        """Count the call, and convert its request. A CallError is not raised here, but later by
+        `respond`.
+        """
         self._method, self._statistics = method, method.traffic.method_of(request)
         try:
             method.counter.admit(request)
@@ -86,7 +90,9 @@ class DataCall(Execution):
 def counted(
     handler: Callable[[Any, RequestContext], Awaitable[Any]], traffic: Traffic, counter: CallCounter
 ) -> Callable[[Any, RequestContext], Coroutine[Any, Any, Any]]:
-    """Wrap the handler of any other unary method, to count, limit and time its calls."""
+    """Wrap the handler of a unary method that is not a `DataMethod`, to count, limit and time its
+    calls.
+    """
 
     async def handle(request: Any, context: RequestContext) -> Any:
         try:

@@ -16,7 +16,9 @@ MISSED_MS: Final = 300_000
 """Time for which a node warns after a client has failed because the history is too short."""
 
 Usage = Mapping[str, tuple[int, int]]
-"""The use and the limit of resources, by name. A limit of 0 is unknown."""
+"""The current usage and the limit of each resource, by name. A limit of 0 means that the limit is
+unknown.
+"""
 
 
 class Scope(StrEnum):

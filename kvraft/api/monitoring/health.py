@@ -35,7 +35,8 @@ class Health:
     ) -> None:
         """Call `report` now and whenever health changes. If `probe` is set, run a check first.
 
-        The watch of a stranger counts against the strangers' allowance instead of the limit.
+        The watch of a caller without a valid credential counts against the allowance for such
+        callers, instead of the limit on health watches.
         """
         limit = self._limits.watches
         if self.limited_watches >= limit and not is_stranger:

@@ -63,7 +63,9 @@ PAGE_BYTES: Final = 1 << 18
 EXPIRING_TOKENS: Final = 100
 """Maximum number of tokens in the access status."""
 CONFIRMATION_S: Final = 2.0
-"""Time for which a switch to ON waits for the members to confirm that they enforce it."""
+"""Time for which a request that switches access control on waits for the members to confirm that
+they enforce it.
+"""
 CONFIRMATION_POLL_S: Final = 0.02
 LAST_PERMANENT_ADMIN: Final = (
     "no administrator has a credential without an expiry any more, so only a recovery token will "
@@ -76,7 +78,9 @@ Response = TypeVar("Response", bound=Message)
 
 
 class AccessService:
-    """`apply` authorizes the changes. The reads need ADMIN, which is the default."""
+    """Manages users, roles, tokens, quotas and the access mode. The state machine authorizes each
+    change when it applies it. Reads need the ADMIN permission by default.
+    """
 
     def __init__(self, calls: Calls, node: Node, logins: Logins) -> None:
         self.calls, self._node, self._logins = calls, node, logins
@@ -262,7 +266,9 @@ class AccessService:
         return response
 
     async def _unconfirmed(self, context: RequestContext, index: int) -> list[str]:
-        """Wait briefly for all members to enforce the switch at `index`, and return the others."""
+        """Wait briefly for all members to enforce the access mode that was set at log index
+        `index`. Return the names of the members that have not confirmed it.
+        """
         node = self._node
 
         def unconfirmed() -> list[str]:
@@ -355,7 +361,10 @@ class AccessService:
     async def _reduce(
         self, context: RequestContext, command: Command, response: Response
     ) -> Response:
-        """Make a change that can take rights or credentials away, and report what remains."""
+        """Apply a change that can remove permissions or credentials. The response reports any
+        leases that a removed user leaves behind, and warns if no administrator has a non-expiring
+        credential any more.
+        """
         if self._controller.would_refuse(context, ADMIN):  # such a caller must cause no barrier
             had_admin = self._node.expiries().has_permanent_admin
         else:
@@ -430,7 +439,7 @@ def _fill_check(
 
 
 def _contributes(grant: Grant, requirement: Grant) -> bool:
-    """Return whether a grant covers a part of a needed right."""
+    """Return whether a grant covers at least a part of a required permission."""
     starts_in_time = requirement.end is None or grant.start < requirement.end
     ends_late_enough = grant.end is None or requirement.start < grant.end
     return grant.verb is Verb.ADMIN or (

@@ -45,7 +45,9 @@ class BacklogService:
         add: Callable[[Response, StateMachine, bytes, KeySet], int],
         response: Response,
     ) -> Response:
-        """`add` appends a key's item if the state still has it, and returns the item's size."""
+        """Return one page of the keys in `indexed`. `add` appends a key's item to the response if
+        the key still exists, and returns the item's size.
+        """
         wanted = KeySet(request.ranges, self.calls.requests)
         limit = page_limit(request.limit, PAGE_MAX)
         first = request.after + b"\0" if request.HasField("after") else b""

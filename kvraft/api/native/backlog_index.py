@@ -1,8 +1,8 @@
-"""An index of the work that waits for an operator: unfinished runs and dead letters.
+"""An index of the work that waits for an operator: unfinished job runs and dead letters.
 
-The Python client keeps both as ordinary keys, in layouts that all its releases share. The index
-reads every key name once, and then follows the history. It works in short steps beside the path of
-a write, and only after a scrape or a listing has asked for it.
+The Python client stores both as ordinary keys, in layouts that all its releases share. The index
+reads every key name once, and then follows the history. It is updated in short steps outside the
+write path, and only after a metrics scrape or a listing has asked for it.
 """
 
 import asyncio
@@ -21,15 +21,18 @@ from kvraft.core.machine import StateMachine
 from kvraft.scheduler import Job, Priority, Scheduler
 
 STEP_KEYS: Final = 1_000
-"""Number of key names, of events and of running runs that are fetched at once."""
+"""Maximum number of key names, history events or in-progress runs that one step of the index reads.
+"""
 POLL_S: Final = 1.0
-"""Interval at which a current index looks for new changes."""
+"""Interval at which an up-to-date index polls for new changes."""
 
 # -- The client's layouts
 
 RUNS: Final = b"kvraft/once/"
 UNFINISHED_MAX_BYTES: Final = 64 << 10
-"""An unfinished run has no result yet, so a larger value is not the record of one."""
+"""Maximum size of an unfinished run's record. Such a run has no result yet, so a larger value
+cannot be its record.
+"""
 RELEVANT: Final = re.compile(b"/(?:once|dead|errors)/")
 DEAD: Final = re.compile(rb"(.*)/dead/([^/]+)/[0-9]+", re.DOTALL)
 ERROR: Final = re.compile(rb"(.*)/errors/([^/]+)", re.DOTALL)
@@ -44,7 +47,9 @@ class Run(NamedTuple):
 
 
 def run_at(machine: StateMachine, key: bytes) -> Run | None:
-    """Return the run whose record has this key, unless the record is absent, foreign or final."""
+    """Return the run recorded at `key`. Return None if the key is missing, its value is not a run
+    record, or the run has completed.
+    """
     entry = machine.get(key)
     if entry is None or len(entry.value) > UNFINISHED_MAX_BYTES:
         return None
@@ -96,7 +101,9 @@ class BacklogIndex:
         self._stepped = asyncio.Event()
 
     def counts(self) -> BacklogCounts | None:
-        """Take one step, and return the counts unless the index is still being built."""
+        """Advance the index by one step, and return the numbers of failed runs, crashed runs and
+        dead letters; None while the index is still being built.
+        """
         if self._scheduler.run(Priority.LIGHT, self._step):
             self._job.wake()
         if self._unread is not None:
@@ -175,7 +182,9 @@ class BacklogIndex:
             self._states[run.state] += 1
 
     def _note_letter(self, machine: StateMachine, key: bytes) -> None:
-        """Index a key if it has an error, without which it only resembles a dead letter."""
+        """Index a key as a dead letter if both the key and its companion error key exist. Otherwise
+        remove it from the index.
+        """
         error = error_key(key)
         if error is not None and machine.get(key) and machine.get(error):
             self.letters.add(key)

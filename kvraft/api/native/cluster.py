@@ -172,14 +172,16 @@ ROLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
-    """The host's part in the API: free disk space, certificate expiry and the audit log."""
+    """The parts of the API that depend on the host: free disk space, certificate expiry and the
+    audit log.
+    """
 
     free_disk_bytes: Callable[[], int | None] = lambda: None
     certificate_ends: Callable[[], Mapping[str, datetime]] = dict
     """Returns the expiry time of the client and peer certificates."""
     audit: Audit = field(default_factory=Audit)
     on_password: Callable[[str], None] = lambda _caller: None
-    """Gets the address of each client that has sent a password."""
+    """Called with the address of each client that has sent a password."""
 
     def certificate_end_s(self) -> int | None:
         """Return the earliest expiry time of the node's TLS certificates, as Unix time."""
@@ -302,7 +304,7 @@ class ClusterService:
     async def ReplaceMember(
         self, request: cluster_pb2.ReplaceMemberRequest, context: RequestContext
     ) -> cluster_pb2.ReplaceMemberResponse:
-        """Record a replacement, which the leader then finishes."""
+        """Record that a member is to be replaced. The leader then carries out the replacement."""
         require_understood(request.must_understand)
         old, name = request.old_name, request.name
         address = peer_addresses({name: request.peer_address}, self._node.endpoints())[name]

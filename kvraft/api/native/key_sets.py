@@ -25,7 +25,7 @@ class KeySet:
             for each in ranges
         ]
         self.requirement = all_of(grants)
-        """The right to read all of the keys."""
+        """The permission to read all keys of the set."""
         for _, start, end in grants:
             require(range_refusal(start, end, limits))
         filled = (each for each in grants if each.end is None or each.start < each.end)

@@ -59,7 +59,9 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
 SHORT_PAGE: Final = 500
-"""A page with more entries is a long response. Encoding an entry takes a few microseconds."""
+"""A page with more entries than this is built in steps, as a `LongResponse`. Encoding an entry
+takes a few microseconds.
+"""
 STEP_ENTRIES: Final = 100
 """Number of entries that one step of a long response encodes."""
 

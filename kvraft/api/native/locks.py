@@ -124,11 +124,15 @@ def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int)
 
 
 SCAN_LOCKS: Final = 8
-"""A filtered listing reads this many locks at a time, which bounds its work per granted range."""
+"""A listing that is filtered by the caller's permissions reads this many locks at a time, which
+bounds its work for each permitted range.
+"""
 
 
 def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
-    """A lock's description shows no more than the list of locks does."""
+    """Allow describing a lock if the caller may see it in the list of locks, because the
+    description reveals no more than the list does.
+    """
     return None if rights.sees_lock(name) else lacks(rights, Grant.of_key(Verb.LOCK, name))
 
 

@@ -43,7 +43,8 @@ class Logins:
         *,
         is_revocable: bool = False,
     ) -> str:
-        """Return a token for a user's password, or for one of its tokens in place of the password.
+        """Log a user in, and return a token. One of the user's tokens is accepted in place of the
+        password.
 
         Raises CallError. Its reason is UNAUTHENTICATED if the name or the password is wrong.
         """
@@ -74,7 +75,7 @@ class Logins:
         return token
 
     async def logout(self, calls: Calls, context: RequestContext) -> bool:
-        """End the caller's login if it is revocable, and return whether it was."""
+        """End the caller's login if it is revocable. Return whether a login was ended."""
         if (digest := context.credential.revocable_login) is None:
             return False
         await self._apply(calls, context, EndLogin(digest))
@@ -100,7 +101,9 @@ class Logins:
     async def _issued(
         self, calls: Calls, context: RequestContext, derived: str, *, is_revocable: bool
     ) -> str:
-        """Store a login that must be able to end, and return its token. Others get `derived`."""
+        """Return the token for a login. A login that is revocable or has a lifetime is stored, and
+        gets a new token. Other logins get `derived`, the token derived from the password.
+        """
         node, ttl_s = calls.gateway.access_controller.node, self._limits.login_ttl_s
         if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
             return derived
@@ -113,7 +116,9 @@ class Logins:
         return token
 
     async def _apply(self, calls: Calls, context: RequestContext, command: LoginCommand) -> None:
-        """Submit a command, and once more after an unknown outcome, which a failover can cause."""
+        """Submit a command, and retry it once if its outcome is unknown, which a failover can
+        cause.
+        """
         answer = await calls.submit(context, command)
         if isinstance(answer, RequestFailure) and answer.outcome is Outcome.UNKNOWN:
             again = await calls.submit(context, command)

@@ -1,5 +1,6 @@
-"""ClusterService.WatchMembers, and the other way in which a node keeps clients informed of the
-members: a removed node delays its exit for the clients that poll the member list.
+"""Keeps clients informed of the cluster's members. This module implements
+ClusterService.WatchMembers, and delays a removed node's exit for the clients that poll the member
+list instead.
 """
 
 import asyncio
@@ -27,7 +28,9 @@ client of release 0.3 polls at least every 3 s.
 
 
 class MemberWatches:
-    """Tells clients the members' client addresses, so that they can outlive this node."""
+    """Sends the members' client addresses to clients, so that the clients can fail over when this
+    node goes away.
+    """
 
     def __init__(self, node: Node, limits: ServiceLimits, gateway: Gateway) -> None:
         self._node, self._limits, self._gateway = node, limits, gateway

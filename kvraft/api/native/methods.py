@@ -63,8 +63,9 @@ def native_methods(
     """Return the rows, with the functions of one node's services."""
 
     def row(method: MethodDescriptor, *columns: Any, ends: bool = False, **more: Any) -> MethodSpec:
-        """HTTP serves a unary method at its gRPC path. It also serves a stream that `ends` after a
-        single request, and returns the stream's last message.
+        """Build a row of the method table. HTTP serves a unary method at its gRPC path. With
+        `ends`, which marks a stream that ends by itself after a single request, HTTP also serves
+        the stream, and returns its last message.
         """
         paths = (path_of(method),) if ends or not method.server_streaming else ()
         return MethodSpec(method, *columns, sizes=sizes, http_paths=paths, **more)

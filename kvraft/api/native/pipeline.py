@@ -57,11 +57,13 @@ very cheap, or the node would have no time left for the writes that it has accep
 FAIR_SHARE_CALLS = 32
 """A stream may have this many unanswered calls even if all streams together have too many."""
 REPLY_STEP_BYTES = 4 << 10
-"""A stream asks the scheduler whether it may continue after each such amount of replies."""
+"""A stream asks the scheduler whether it may continue each time it has built this many bytes of
+replies.
+"""
 _Reads = dict[tuple[ReadOptions, RequestContext, Requirement | None], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier. While access control
-is on, reads that could do without a barrier are also grouped by requirement, because a refusal
-takes one.
+is on, reads that may not need a barrier are also grouped by their required permission, because the
+node runs a barrier before it refuses a read.
 """
 
 
@@ -118,7 +120,9 @@ class PipelineStream:
         """IDs of the calls that have no reply yet."""
         self._open_bytes = self._counted = 0
         self._followed: dict[int, _Call] = {}
-        """The lock requests and the incomplete long responses by call ID, which must be closed."""
+        """The lock requests and the incomplete long responses, by call ID. The stream must close
+        these calls.
+        """
         self._large: dict[int, None] = {}
         """IDs of the calls with an incomplete large response, oldest first."""
         self._ready: deque[_Call] = deque()
@@ -141,7 +145,9 @@ class PipelineStream:
         """Detects a client that stops reading. All replies share one timer, to save CPU time."""
         self._is_stalled = False
         self._is_stranger = False
-        """A stranger's calls run one at a time, because each of them waits for a read barrier."""
+        """Whether the client lacks a valid credential. Its calls then run one at a time, because
+        each of them waits for a read barrier.
+        """
 
     async def run(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
         """Serve until the client closes the stream and all calls are answered.
@@ -201,14 +207,18 @@ class PipelineStream:
             self._hold_result(call)
 
     def _hold_result(self, call: _Call) -> None:
-        """Count a result that waits for the client. Only the leader shares it with the store."""
+        """Count the memory of a result that has not been sent yet. The leader skips this, because
+        there the result shares its memory with the store.
+        """
         if not self._gateway.is_leader:
             call.size += (size := len(encode_result(call.outcome.result)))
             self._open_bytes += size
             self._unanswered.update()
 
     def _allowance(self) -> float:
-        """Update the count of all streams, and return how many open calls this stream may have."""
+        """Update the number of unanswered calls across all streams, and return how many this stream
+        may have.
+        """
         shared, count = self._shared, len(self._open)
         shared.unanswered += count - self._counted
         self._counted = count
@@ -217,7 +227,9 @@ class PipelineStream:
         return inf if shared.unanswered < shared.unanswered_limit else FAIR_SHARE_CALLS
 
     def _judge(self) -> bool:
-        """Find out whether the client is a stranger, and return the result."""
+        """Check whether access control refuses the client's credential, and store and return the
+        result.
+        """
         self._is_stranger = self._gateway.access_controller.would_refuse(self._context, ANY_USER)
         return self._is_stranger
 
@@ -379,7 +391,9 @@ class PipelineStream:
         return size
 
     def _holds_back(self, call_id: int) -> bool:
-        """While the stream waits for its client, only its oldest large response may grow."""
+        """Return whether building a call's large response must pause. While the stream waits for
+        its client to read, only its oldest large response may grow.
+        """
         return self._writer is not None and call_id != next(iter(self._large))
 
     def _count(self, call: _Call, now: float) -> None:

@@ -1,4 +1,6 @@
-"""The alternative gRPC frontend: grpcio's server. It is slower, and the reference in tests."""
+"""The alternative gRPC frontend, based on grpcio's server. It is slower than the default frontend,
+and tests use it as the reference implementation.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -88,7 +90,7 @@ class _Codec:
         self._method, self._sizes = method, method.sizes
 
     def decode(self, data: bytes, reservation: Reservation | None = None) -> Any:
-        """Decode a request, and add its size to the call's reservation."""
+        """Decode a request, and count its size as memory that the call holds."""
         if reservation is not None:
             reservation.add(len(data))
         if len(data) > self._sizes.receive_bytes:
@@ -116,7 +118,9 @@ class _Codec:
 
 
 def _certificate_of(rpc: grpc.aio.ServicerContext[Any, Any]) -> Credential:
-    """Return the same names as `metadata.certificate_of`."""
+    """Return the credential in a call's client certificate, with the same names that
+    `metadata.certificate_of` extracts.
+    """
     known = rpc.auth_context()
 
     def names(*parts: str) -> list[str]:
@@ -127,7 +131,9 @@ def _certificate_of(rpc: grpc.aio.ServicerContext[Any, Any]) -> Credential:
 
 @asynccontextmanager
 async def _reserved(strangers: Strangers, context: RequestContext) -> AsyncIterator[Reservation]:
-    """Hold a call's reservation; raise CallError if the reservation is evicted."""
+    """Count a call against the limits for unauthenticated callers while the block runs. Raise
+    CallError if the call is evicted to make room for others.
+    """
     eviction = asyncio.timeout(None)
     reservation = strangers.call(
         context.caller, context.credential, partial(eviction.reschedule, 0)

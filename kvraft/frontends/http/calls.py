@@ -246,7 +246,9 @@ class Rpcs:
     def context(
         self, request: Request, seconds: float | None = None, method: str = ""
     ) -> RequestContext:
-        """Create a call's context. The credential is the request's own, never a proxy's claim."""
+        """Create a call's context. The credential is the request's token or the connection's
+        certificate, never an identity that a proxy asserts.
+        """
         headers, connection = request.headers, request.connection
         cluster = headers.get(NAME_HEADER.lower())
         token = token_credential([headers[key] for key in TOKEN_KEYS if key in headers])
@@ -305,7 +307,9 @@ async def _last_response(method: Method, request: Message, context: RequestConte
 
 
 LARGE_BYTES: Final = 64 << 10
-"""A JSON body or response above this size is not converted in the time of light clients."""
+"""A JSON body or response above this size is converted in a thread or at a low priority, so that it
+does not delay small requests.
+"""
 
 
 async def parsed(size: int, parse: Callable[[], T]) -> T:

@@ -101,7 +101,9 @@ class Request:
 
 
 HEAVY_BYTES = 8 << 10
-"""On a busy node, this much input waits behind the requests of light clients."""
+"""On a busy node, a connection with at least this much unparsed input is scheduled as a heavy
+client, separately from small requests.
+"""
 _TOKEN_HEADERS = frozenset(
     f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
 )
@@ -109,7 +111,9 @@ _TOKEN_HEADERS = frozenset(
 Answer = Callable[[Request], Coroutine[Any, Any, Response | None]]
 """A request handler. It returns the response, or None if it has streamed the response itself."""
 Rejection = Callable[[int, str, str], Response]
-"""Builds the error response to malformed HTTP from a status, an explanation and any target."""
+"""Builds the error response to malformed HTTP from a status code, an explanation and the request
+target (empty if unknown).
+"""
 
 
 class Connection(asyncio.Protocol):
@@ -124,7 +128,9 @@ class Connection(asyncio.Protocol):
         self._budget, self._strangers = services.buffers, services.strangers
         self._scheduler = services.gateway.scheduler
         self._call: Reservation | None = None
-        """The current request's reservation. That of the connection follows its latest request."""
+        """Counts the current request against the limits for unauthenticated callers. The connection
+        has a separate reservation, which uses the credential of its latest request.
+        """
         self._input_bytes = 0
         """Size of the input that has arrived since the connection was last idle."""
         self._unparsed_bytes = 0
@@ -246,7 +252,9 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
     def evict(self) -> None:
-        """Close the connection, and free its input now: a queued step may still refer to it."""
+        """Close the connection, and free its buffered input now, because a queued scheduler step
+        may keep the connection object alive.
+        """
         self._transport.abort()
         if self._task is None:
             self._http, self._body, self._unparsed_bytes = self._new_http(), bytearray(), 0
@@ -254,7 +262,9 @@ class Connection(asyncio.Protocol):
     # -- reading
 
     def _read_in_turn(self) -> None:
-        """Parse the input when there is time. Strangers never use the time of users."""
+        """Parse the input now or when the scheduler has time. Unauthenticated clients have separate
+        priority classes, so they never use the time of authenticated users.
+        """
         reservation, priority = self._reservation, Priority.LIGHT
         if reservation.is_stranger:
             priority = Priority.STRANGER if reservation.is_over_share() else Priority.HANDSHAKE

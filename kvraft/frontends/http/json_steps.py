@@ -18,7 +18,9 @@ BLOCK_BYTES: Final = 256 << 10
 async def blocks_of(
     scheduler: Scheduler, pieces: Iterator[bytes], size: int, hold: Callable[[int], None]
 ) -> deque[bytes]:
-    """Collect the text of a message of `size` bytes, and report the memory in use to `hold`."""
+    """Join the JSON `pieces` of a message of `size` bytes into blocks, pausing for other work.
+    `hold` is called with the memory in use.
+    """
     if size <= SMALL_BYTES:
         return deque((b"".join(pieces),))
     blocks, block, total = deque[bytes](), bytearray(), 0
@@ -62,7 +64,7 @@ def protobuf_pieces(message: Message) -> Iterator[bytes]:
 
 
 def _alone(message: Message, field: Any, value: object) -> bytes:
-    """Return the name and the value of one field."""
+    """Return the JSON text of one field, as "name": value without the enclosing braces."""
     return _whole(type(message)(**{field.name: value}))[1:-1]
 
 

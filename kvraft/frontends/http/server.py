@@ -167,11 +167,15 @@ DRAIN_POLL_S: Final = 0.01
 Route = Callable[[Request, Query], Awaitable[Response | None]]
 HANDOVER_PAUSE_MS: Final = 20
 HANDOVER_RETRIES: Final = 15
-"""A leader's shutdown rejects requests for milliseconds, and plain HTTP clients do not retry."""
+"""Number of times that a request is retried during a leader change. A leader's shutdown causes
+rejections for some milliseconds, and plain HTTP clients do not retry.
+"""
 
 
 def is_handover(error: CallError) -> bool:
-    """Return whether a request changed nothing, and the next leader is expected at once."""
+    """Return whether an error means that the request was not applied, and that a new leader is
+    expected at once.
+    """
     if error.outcome is not Outcome.NOT_APPLIED:
         return False
     if error.reason is Reason.NO_QUORUM:
@@ -385,7 +389,9 @@ class HttpServer:
         return self._call if path.startswith("/kvraft.") else self._page
 
     async def _for_users(self, route: Route, request: Request, query: Query) -> Response | None:
-        """Serve a route that has no method of the API behind it, to any valid caller."""
+        """Serve a route to any caller with a valid credential. This is for routes that call no API
+        method, and so would get no other permission check.
+        """
         context = self._rpcs.context(request, None, request.path)
         await self._services.access_controller.require(context, ANY_USER)
         return await route(request, query)

@@ -1,4 +1,6 @@
-"""Starts the handler for each new stream: without a task for reads and writes, otherwise in one."""
+"""Starts the handler for each new stream. Unary reads and writes run without an asyncio task, and
+every other call gets a task.
+"""
 
 import asyncio
 import logging
@@ -48,9 +50,13 @@ SMALL_REQUEST_BYTES: Final = 8 << 10
 MESSAGE_OVERHEAD_BYTES: Final = 64
 """Memory that a queued message needs in addition to its content."""
 MESSAGE_S, BYTE_S, MESSAGE_MAX_S = 1e-4, 1e-6, 5e-3
-"""Estimate of the time that a task needs for a message, so that input cannot outrun the tasks."""
+"""Estimated time that a handler's task needs for a message: per message, per byte, and at most. The
+scheduler reserves this time, so that messages are not parsed faster than tasks can handle them.
+"""
 KEEPALIVE_S, KEEPALIVE_BYTES = 5e-6, 16
-"""The estimate for a keepalive of up to this size that joins a burst."""
+"""Estimated handling time of a lease keepalive that is batched with others, and the maximum size of
+such a keepalive.
+"""
 ETCD_EXPIRED: Final = Status(StatusCode.UNAVAILABLE, "etcdserver: request timed out")
 """etcd's Go client sends a write again after DEADLINE_EXCEEDED or CANCELLED, unless its own timer
 has already fired. Calls of the etcd API therefore never end with these codes, or a CANCEL reset.
@@ -69,13 +75,19 @@ class Client:
     address: str
     certificate: Credential
     reservation: Reservation
-    """The connection's reservation. Any valid credential on the connection makes it a user's."""
+    """Counts the connection against the limits for unauthenticated callers, until any call on it
+    presents a valid credential.
+    """
     trusted: Metadata | None = None
-    """The metadata of a recent call that was not a stranger's. Equal calls are not judged again."""
+    """The metadata of a recent call with a valid credential. Calls with the same metadata skip the
+    check for unauthenticated callers.
+    """
     may_pause: bool = False
     """Whether the client has used etcd's API or HTTP, whose servers tolerate long pauses."""
     writes: bool = False
-    """Whether the client has called a method that is shed under overload."""
+    """Whether the client has called a write method that an overloaded node may reject without
+    decoding.
+    """
     renews: bool = False
     """Whether the client has sent several lease keepalives without waiting for a response."""
 
@@ -186,7 +198,9 @@ class Router:
         return self.open_streams - self._strangers.calls.used > self._stream_limit
 
     def review(self, streams: Iterable[Stream], caller: Client) -> None:
-        """Give a connection's open calls their reservations, because their credentials can end."""
+        """Give each open call of a connection a reservation, so that the call counts as
+        unauthenticated if its credential later expires or is revoked.
+        """
         caller.trusted = None
         if not self._strangers.are_refused:
             return
@@ -230,7 +244,7 @@ def is_grpc(fields: dict[bytes, bytes]) -> bool:
 
 
 class _Call:
-    """The parts that both kinds of calls share."""
+    """The base class of `_DataCall` and `_TaskCall`."""
 
     __slots__ = (
         "_caller",
@@ -334,13 +348,15 @@ class _DataCall(_Call):
 
 
 class _TaskCall(_Call, Bursts):
-    """Any other call. For a stream of requests, this object is the handler's iterator."""
+    """A call whose handler runs in an asyncio task. For a stream of requests, this object is also
+    the handler's iterator.
+    """
 
     _task: asyncio.Task[None] | None = None
     _timer: asyncio.TimerHandle | None = None
     _arrival: asyncio.Future[None] | None = None
     _sent_in: float | None = None
-    """The slice in which the handler sent its last message."""
+    """The start time of the scheduler slice in which the handler sent its last message."""
     _requests: deque[bytes | None]
     """The messages that the handler has not read yet. None marks the end of the requests."""
 

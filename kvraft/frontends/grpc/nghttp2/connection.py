@@ -23,16 +23,20 @@ SLICE_BYTES: Final = 8 << 10
 and the memory into which compressed headers can expand.
 """
 OVER_SHARE_SLICE_BYTES: Final = 512
-"""The size of a slice for one of many strangers at an address, whose share of time is small."""
+"""Replaces `SLICE_BYTES` for an unauthenticated client whose address exceeds its fair share,
+because the scheduler gives such clients little time.
+"""
 BACKLOG_PARTS: Final = 1_024
-"""A connection stops reading ahead when the input of this many reads is waiting."""
+"""A connection stops reading ahead when the data of this many socket reads is waiting to be parsed.
+"""
 UNREAD_REPLY_BYTES: Final = 1 << 20
-"""The node postpones the reads of a connection while this many bytes of responses are unsent.
-Large responses are counted separately, and postpone only each other.
+"""The node postpones the read calls of a connection while this many bytes of responses are unsent.
+Large responses are counted separately, and delay only other large responses.
 """
 QUIET_BYTES: Final = 16 << 10
-"""grpc-go and grpcio ping after each response to size their windows. With less traffic than this,
-the reply is delayed until the next response, which saves a write and a read per call.
+"""grpc-go and grpcio ping after each response to size their windows. If fewer bytes than this were
+exchanged since the last ping, the node delays the ping's acknowledgement until the next response,
+which saves a socket write and a socket read per call.
 """
 FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
@@ -140,14 +144,18 @@ class Connection(asyncio.BufferedProtocol):
         self._waiting_large: dict[Stream, None] = {}
         """The large responses that continue when the client has read the earlier large ones."""
         self._probed: dict[Stream, int] = {}
-        """The responses whose window was closed at the last probe, with their unsent bytes."""
+        """The responses whose flow-control window was closed when `_probe` last ran, with their
+        unsent bytes.
+        """
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
         self._refused: set[Stream] = set()
-        """The streams that must not count as open, because they would fill the node's reserve."""
+        """The streams that were rejected to protect the node's reserve of calls. They do not count
+        as open.
+        """
         self._shedder = self._router.shedder
         self._backlog: list[tuple[bytes, Arrival]] = []
-        """Input that waits for its turn, in the parts in which it was read."""
+        """Input that waits to be parsed: the data of each socket read, with its arrival."""
         self._is_turn_due = self._is_answer_due = self._is_at_eof = False
         self._arrival: Arrival = (0.0, 0)
         """The arrival of the input that is being parsed."""
@@ -227,7 +235,9 @@ class Connection(asyncio.BufferedProtocol):
     # -- Input
 
     def _postpone(self, data: memoryview, arrival: Arrival) -> None:
-        """Queue input. Its priority is chosen from the size of the first part."""
+        """Queue input to be parsed later. The size of the first queued chunk decides whether the
+        connection is scheduled as a light or a heavy client.
+        """
         if not self._is_turn_due:
             self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
         self._backlog.append((bytes(data), arrival))
@@ -238,12 +248,16 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.pause_reading()
 
     def _reads_ahead(self) -> bool:
-        """Return whether to read behind a backlog, so that the wait of writes can be measured."""
+        """Return whether to keep reading the socket while earlier input is unparsed, so that the
+        node can measure how long writes wait.
+        """
         has_room = self._shedder.has_room and len(self._backlog) < BACKLOG_PARTS
         return self._caller.writes and has_room and self._is_reading_user()
 
     def _is_reading_user(self) -> bool:
-        """Return whether the client is a user that reads its responses."""
+        """Return whether the client is authenticated, if that is required, and is reading its
+        responses.
+        """
         return not (self._is_full or self._caller.reservation.is_stranger)
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
@@ -256,7 +270,9 @@ class Connection(asyncio.BufferedProtocol):
         self._scheduler.soon(priority, step)
 
     def _read_light_backlog(self) -> None:
-        """Parse input unless it has grown, which would let a flood delay the light clients."""
+        """Parse the queued input at the priority of light clients. If the input has grown large
+        meanwhile, requeue it as heavy, so that a flood cannot delay the light clients.
+        """
         if sum([len(data) for data, _ in self._backlog]) < SLICE_BYTES:
             self._read_backlog()
         else:
@@ -510,7 +526,9 @@ class Connection(asyncio.BufferedProtocol):
             self._blocked.discard(stream)
 
     def _count_reply(self, stream: Stream, before: int, unsent: int) -> None:
-        """Update the unsent bytes for which later responses wait."""
+        """Update the connection's total of unsent response bytes, and resume the responses that
+        were waiting for that total to fall.
+        """
         if stream.is_large:
             self._unsent_large += unsent - before
             if self._waiting_large and self._unsent_large < UNREAD_REPLY_BYTES:
@@ -523,10 +541,12 @@ class Connection(asyncio.BufferedProtocol):
                 self.flush_soon()
 
     def _probe(self) -> None:
-        """Find out whether the responses for which others wait are still being read.
+        """Ping the client to find out whether individual responses, which hold up others, are
+        stalled.
 
-        A proxy carries many clients on one connection, and closes the window of a client that does
-        not read. It still answers a ping, whereas a client that is itself paused does not.
+        A proxy carries many clients on one connection, and closes the stream window of a client
+        that does not read. The proxy still answers a ping, whereas a directly connected client that
+        is paused does not.
         """
         self._probed = {
             stream: stream.unsent
@@ -537,7 +557,9 @@ class Connection(asyncio.BufferedProtocol):
             self.engine.ping(_PROBE)
 
     def _note_stalled(self) -> None:
-        """Stop waiting for the responses that have not moved. The memory budget bounds them."""
+        """Mark the responses that have made no progress since `_probe` as stalled, so that other
+        responses stop waiting for them. The memory budget still limits stalled responses.
+        """
         probed, self._probed = self._probed, {}
         for stream, unsent in probed.items():
             if stream.unsent == unsent and self.engine.is_window_closed(stream.id):
@@ -546,7 +568,9 @@ class Connection(asyncio.BufferedProtocol):
         self.flush_soon()
 
     def reset_after_status(self, stream: Stream) -> None:
-        """Tell the client to stop sending, but only after the status, which a reset overtakes."""
+        """Reset a stream to stop the client from sending, but only after the status has been sent.
+        An immediate reset would overtake the status.
+        """
         self._half_open.add(stream)
 
     def _send_with_resets(self) -> None:
@@ -624,7 +648,10 @@ class Connection(asyncio.BufferedProtocol):
             self.retire()
 
     def _is_dead(self, silent_ms: float) -> bool:
-        """A call of kvraft's own API may wait for a lock, so its client must answer promptly."""
+        """Return whether a client that has been silent for `silent_ms` counts as dead. etcd and
+        HTTP clients get more time, unless the connection has a call of kvraft's own API, which may
+        be waiting for a lock.
+        """
         limits = self._limits
         if silent_ms <= limits.keepalive_timeout_ms:
             return False
@@ -662,7 +689,9 @@ class Connection(asyncio.BufferedProtocol):
         self.abort()
 
     def _close_when_received(self) -> None:
-        """Wait for the last responses to arrive. Input after the close would discard them."""
+        """Close the socket once the client has received the last responses. After an earlier close,
+        further input from the client would cause those responses to be discarded.
+        """
         if self._transport.is_closing():
             return
         sock = self._transport.get_extra_info("socket")
@@ -699,7 +728,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._scheduler.soon(priority, self._close_streams)
 
     def _close_streams(self) -> None:
-        """Stop the calls of a closed connection. Thousands of them take several turns."""
+        """Stop the calls of a closed connection. Stopping thousands of calls takes several event
+        loop iterations.
+        """
         for stream_id in tuple(self._streams):
             self._scheduler.reserve(CLOSE_S)
             self.on_stream_closed(stream_id)

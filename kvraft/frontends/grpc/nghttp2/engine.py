@@ -34,7 +34,9 @@ INTERNAL_ERROR: Final[int] = ErrorCode.INTERNAL_ERROR
 _OWN_CODES: Final = frozenset((NO_ERROR, CANCEL, INTERNAL_ERROR))
 """The codes with which the node itself resets streams."""
 _GO_CLIENT_LEFT: Final = b"GOAWAY: invalid last_stream_id"
-"""libnghttp2's objection to the frame with which grpc-go ends each connection that it has used."""
+"""libnghttp2's error text for the GOAWAY frame with which grpc-go ends each connection that it has
+used.
+"""
 
 CONNECTION_WINDOW = (1 << 31) - 1
 """The largest possible window. The binding acknowledges the windows of a stream and its connection
@@ -195,7 +197,9 @@ class Engine:
     # -- Streams. The frequent operations avoid `suppress`, which costs more than they do.
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Let the client send `size` more bytes. Closed streams need this call too."""
+        """Extend the flow-control windows by `size` received bytes. Data received on a closed
+        stream must be acknowledged too.
+        """
         try:  # noqa: SIM105
             self._session.acknowledge_received_data(size, stream_id)
         except NGH2Error:
@@ -283,7 +287,9 @@ class Engine:
             self._session.send_goaway(last_stream_id=stream_id)
 
     def close(self) -> None:
-        """Free the queued data now. Calls that the node still holds keep the engine alive."""
+        """Free the queued data now, instead of when the engine is freed. Calls that the node still
+        holds can keep the engine object alive.
+        """
         with suppress(NGH2Error):
             self._session.terminate_connection()
 

@@ -17,7 +17,7 @@ class Output(Protocol):
     """The output side of a connection."""
 
     def build_responses(self) -> None:
-        """Build the responses that are ready, until the running slice ends."""
+        """Build the responses that are ready, until the scheduler's current time slice ends."""
 
     def flush(self) -> None:
         """Send the queued output."""
@@ -32,12 +32,16 @@ class Flusher:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler, self._loop = scheduler, asyncio.get_running_loop()
         self._batch: list[Output] = []
-        """The light connections whose step is queued, and can still take more."""
+        """The lightly loaded connections that one queued scheduler step will flush. More
+        connections can join, up to `FLUSH_BATCH`, until that step runs.
+        """
         self._lingering: OrderedDict[Output, float] = OrderedDict()
         """The time at which each connection must reply to its last ping, earliest first."""
 
     def flush_soon(self, output: Output, *, is_heavy: bool) -> None:
-        """Build and send a connection's responses. Light ones do not wait behind heavy ones."""
+        """Schedule building and sending a connection's responses. Lightly loaded connections do not
+        wait behind those with `is_heavy`.
+        """
         if is_heavy:
             self._scheduler.soon(Priority.HEAVY, partial(self._flush, [output]))
         elif 0 < len(self._batch) < FLUSH_BATCH:
@@ -62,7 +66,9 @@ class Flusher:
             output.flush()
 
     def linger(self, output: Output) -> None:
-        """Call `end_lingering` after LINGER_S, instead of at any time requested earlier."""
+        """Call `output.end_lingering` after LINGER_S. This replaces any time that was scheduled
+        earlier.
+        """
         lingering = self._lingering
         if not lingering:
             self._loop.call_later(LINGER_S, self._end_lingering)

@@ -60,7 +60,9 @@ class HeaderRepair:
         self._held = b""
         """The start of a frame header or of a header block, which waits for the rest."""
         self._names: deque[bytes] = deque(maxlen=_DYNAMIC_ENTRIES)
-        """The names in the client's dynamic table, newest first; empty unless in `_NAMES`."""
+        """The field names in the client's HPACK dynamic table, newest first. A name that is not in
+        `_NAMES` is stored as an empty string.
+        """
 
     def filter(self, data: bytes | memoryview) -> bytes | memoryview:
         """Return the input for the library. Raises ValueError for a malformed header block."""
@@ -112,7 +114,9 @@ class HeaderRepair:
         raise ValueError("a header block is too large, or its frames are malformed")
 
     def _repair(self, block: bytes) -> bytes:
-        """Return a header block with acceptable fields; the same object if it has no others."""
+        """Return the header block with its unacceptable fields replaced, or the same object if no
+        field needs repair.
+        """
         names = self._names
         if names and names[0] == _TIMEOUT and _NEW_TIMEOUT.fullmatch(block):
             names.appendleft(_TIMEOUT)
@@ -174,7 +178,9 @@ def _frames(block: bytes, flags: int, stream_id: int) -> bytes:
 
 
 def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
-    """Return the integer whose first byte has the bits of `mask`, and its end."""
+    """Decode the HPACK integer at `at`, whose prefix bits are `mask`. Return it and the offset
+    after it.
+    """
     if (number := block[at] & mask) < mask:
         return number, at + 1
     for count in range(1, 6):
@@ -185,7 +191,9 @@ def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
 
 
 def _string(block: bytes, at: int) -> tuple[bytes, bool, int]:
-    """Return a string as it was sent, whether it has the Huffman code, and its end."""
+    """Return the raw bytes of the HPACK string at `at`, whether they are Huffman-coded, and the
+    offset after them.
+    """
     size, start = block[at] & 0x7F, at + 1
     if size == 0x7F:
         size, start = _integer(block, at, 0x7F)
@@ -221,14 +229,16 @@ _BY_LENGTH: Final = {
     15: b"<`{",
     19: b"\\",
 }
-"""The characters by the length of their code. The code is canonical, so this defines it."""
+"""Characters by the bit length of their HPACK Huffman code. The code is canonical, so the lengths
+determine the codes.
+"""
 _SPACE: Final = 0b010100
 _SHORT_BYTES: Final = 64
 """Strings up to this size are cached, because nginx sends all fields as literals."""
 
 
 def _characters() -> dict[str, int]:
-    """Return the characters by their code, in binary digits."""
+    """Return a map from each Huffman code, as a string of binary digits, to its character."""
     characters, code = {}, 0
     for length in range(1, max(_BY_LENGTH) + 1):
         code <<= 1
@@ -242,7 +252,9 @@ _CODE: Final = re.compile("|".join((*_CHARACTERS, ".+")))
 
 
 def _text(raw: bytes) -> bytes:
-    """Decode a string. The result is empty if the string has other characters."""
+    """Decode a Huffman-coded string. The result is empty if the string has a character that is not
+    in `_BY_LENGTH`.
+    """
     codes = _CODE.findall(f"{int.from_bytes(raw):0{8 * len(raw)}b}")
     if len(codes[-1]) < 8 and "0" not in codes[-1]:  # padding
         codes.pop()

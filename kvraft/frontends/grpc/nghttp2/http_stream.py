@@ -20,7 +20,9 @@ _OF_CONNECTION: Final = (b"connection", b"transfer-encoding")
 
 
 class HttpStream(Stream):
-    """One HTTP request and its response. It has no `call`."""
+    """An HTTP/2 stream that carries a plain HTTP request and its response. Unlike a gRPC stream, it
+    has no `call`.
+    """
 
     __slots__ = (
         "_input",
@@ -95,7 +97,9 @@ class HttpStream(Stream):
             self.wake()
 
     def wake(self) -> None:
-        """Notify the protocol soon. It may evict streams, which it must not do during parsing."""
+        """Notify the HTTP protocol soon, but not now: the protocol may evict streams, which must
+        not happen while input is being parsed.
+        """
         if self._job is not None:
             self._job.wake()
 
@@ -172,7 +176,9 @@ class _Transport(asyncio.Transport):
         self._stream, self._socket = stream, socket
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """The socket is hidden, because one request must not decide how its connection counts."""
+        """Return the connection's transport information, except the socket. Hiding the socket keeps
+        one request from deciding whether the whole connection counts as authenticated.
+        """
         return default if name == "socket" else self._socket.get_extra_info(name, default)
 
     def is_reading(self) -> bool:

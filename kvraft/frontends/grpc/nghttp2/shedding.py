@@ -21,8 +21,9 @@ from kvraft.frontends.metadata import status_for
 from kvraft.scheduler import Job, Priority
 
 REQUESTS_AT_ONCE, KEEPALIVES_AT_ONCE, SLICES_AT_ONCE = 512, 1_024, 32
-"""Bounds on the late input that one loop iteration parses outside the clients' share of time. An
-iteration can apply a full log entry however long that takes, so this work needs a count too.
+"""Limits on the overdue input that one loop iteration parses beyond the time that the scheduler
+gives to clients. An iteration can apply a full log entry however long that takes, so this work is
+also limited by count instead of by time.
 """
 DENSITY_BYTES: Final = 1 << 20
 """The number of waiting writes is estimated from about this much of the most recent input."""
@@ -39,15 +40,18 @@ class Backlogged(Protocol):
         """Parse one slice of the waiting input. Return False if none arrived before `time`."""
 
     def answer_promptly(self) -> None:
-        """Send the queued output now, and a writer's ready responses as light work.
+        """Send the queued output now. If the client sends writes, also build its ready responses at
+        the priority of light clients.
 
-        They would otherwise wait behind the input of all heavy connections, and the node would
-        answer the calls that it has accepted only after their timeouts.
+        The responses would otherwise wait behind the input of all heavy connections, and the node
+        would answer the calls that it has accepted only after their timeouts.
         """
 
 
 class Shedder:
-    """Measures the input queue that all connections form together, and rejects its late writes."""
+    """Treats the unparsed input of all connections as one queue, and rejects the writes that have
+    waited in it for too long.
+    """
 
     def __init__(self, services: Services, now: Callable[[], float]) -> None:
         self._services, self._now, limits = services, now, services.limits
@@ -99,14 +103,17 @@ class Shedder:
         self._renewing.discard(connection)
 
     def expedite(self, connection: Backlogged) -> None:
-        """Have a connection's waiting input parsed once it is late, as it may renew leases."""
+        """Parse a connection's waiting input as soon as it is overdue, because the input may
+        contain lease keepalives.
+        """
         self._renewing.add(connection)
         self._draining.wake_in(self._wait_s)
 
     def is_late(self, arrival: Arrival, deadline: float | None) -> bool:
         """Count a write, and return whether it has waited so long that it must be rejected.
 
-        The writes of a burst are served, unless they have already used up half of their timeout.
+        During a short burst of load, late writes are still served, unless they have already used up
+        half of their timeout.
         """
         arrived_at, earlier_writes = arrival
         self.writes += 1
@@ -134,7 +141,9 @@ class Shedder:
         self._draining.wake()
 
     def _drain(self) -> bool:
-        """Parse each connection's late input while it yields keepalives or rejected writes."""
+        """Parse each connection's overdue input, for as long as that input contains keepalives or
+        writes to reject.
+        """
         late, slices, began = self._now() - self._wait_s, 0, self._cheap()
         requests = self.requests + REQUESTS_AT_ONCE
         keepalives = self.keepalives + KEEPALIVES_AT_ONCE
@@ -158,7 +167,9 @@ class Shedder:
 
 
 class _Rejected:
-    """Waits for the end of a request. An earlier status would need a reset of the stream too."""
+    """A rejected call that sends its error only once the request is complete. Sending the status
+    earlier would also require a reset of the stream.
+    """
 
     __slots__ = ("_response", "_status", "_stream")
 

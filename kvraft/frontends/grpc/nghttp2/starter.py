@@ -17,7 +17,9 @@ of one step of the scheduler, and the memory outside the budget.
 
 
 class Staged(Protocol):
-    """A call that starts in stages. No stage raises, or acts after the call has ended."""
+    """A call that starts in three stages: decode, prepare and submit. A stage never raises, and
+    does nothing if the call has already ended.
+    """
 
     def decode(self) -> None:
         """Decode the request and its metadata."""

@@ -39,7 +39,9 @@ _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
 
 class Rules(NamedTuple):
-    """The limits and the early endings that depend on a call's API."""
+    """The size limits, and the handling of expired or abandoned calls, which differ between
+    kvraft's API and etcd's.
+    """
 
     sizes: MessageLimits
     expired: Status
@@ -135,9 +137,13 @@ class Stream:
         self.call: Call | None = None
         self.metadata: Metadata = ()
         self.credential: Credential | None = None
-        """The credential of a running task, which can outlast the lifetime of its login."""
+        """The credential with which the call's task started. The call may keep running after its
+        login has expired.
+        """
         self.reservation: Reservation | None = None
-        """Set for the call of a stranger, and for a call that lasts while access control is on."""
+        """Tracks the call for the limits on unauthenticated callers. It is set if the caller has no
+        valid credential, and for long-running calls while access control is on.
+        """
         self.deadline: float | None = None
         """The client's deadline on the event loop's clock."""
         self.unsent = self._largest = self.retained = self._unacknowledged = 0
@@ -145,7 +151,9 @@ class Stream:
         self.is_large = False
         """Whether the call has a large response, behind which the other calls must not wait."""
         self.is_stalled = False
-        """Whether the client has held back this response alone, so that none waits for it."""
+        """Whether the client has stopped reading this response while its connection is still
+        responsive. Other responses then do not wait for this one.
+        """
         self._is_paused = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
@@ -343,7 +351,9 @@ class Stream:
             self._record()
 
     def refuse(self, response: Headers) -> None:
-        """Like `end`, for a complete request and a response that `refusal` has encoded."""
+        """Like `end`, but send `response`, an error that `refusal` has already encoded. The request
+        must be complete.
+        """
         self._link.engine.send_headers(self.id, response, is_last=True)
         self._link.flush_soon()
         self._stop_call()
@@ -384,7 +394,9 @@ class Stream:
         return Origin(address, self._link.is_heavy(), self.is_over_share)
 
     def is_over_share(self) -> bool:
-        """Return whether the caller is one of many strangers at its address."""
+        """Return whether the caller has no valid credential and its address exceeds its fair share
+        of connections or calls.
+        """
         return self.reservation is not None and self.reservation.is_over_share()
 
     def is_blocked(self) -> bool:
