@@ -21,8 +21,8 @@ of a lease's keys in one step when the lease expires.
 FILLED_FOR = 0.01
 """A shared lease accepts new keys only for this fraction of its TTL after its creation.
 
-The lease is then renewed once, so that even its newest key lasts for the full TTL. If the process
-dies before that renewal, keys expire slightly early.
+The next result with the same retention gets a new lease, and renews the old one once. If no such
+result follows, the newest keys of the old lease expire early by up to this fraction.
 """
 
 

@@ -85,7 +85,8 @@ class AccessControl:
         """Return the token that this client sends, for calls that you make by other means.
 
         A client with a password logs in first. The result is None if the client has neither. If the
-        nodes give logins a lifetime, call the method again after a node has refused the token.
+        nodes are configured to let logins expire, call this method again after a node has rejected
+        the token.
 
         Args:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
@@ -184,7 +185,8 @@ class AccessControl:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
 
         Returns:
-            The leases that remain. Before cluster version 6, the store does not report them.
+            The removed user's leases that have not expired yet. Before cluster version 6, the store
+            does not report these leases.
         """
         request = access_pb2.RemoveUserRequest(name=name)
         done = (self._mutations.send(rpc.REMOVE_USER, request, timeout=timeout)).result
@@ -315,8 +317,9 @@ class AccessControl:
             Such a member may still serve its own state to anybody. `status` lists them too.
 
         Raises:
-            NotApplied: This client would not be an administrator afterwards, or a peer port would
-                bypass access control. `status` lists these obstacles.
+            NotApplied: This client would not be an administrator afterwards, or a node's peer port
+                is unprotected, so that callers could bypass access control. `status` lists these
+                obstacles.
         """
         number: Any = next((key for key, each in MODES.items() if each == mode), None)
         if number is None:
@@ -326,7 +329,8 @@ class AccessControl:
         return tuple(answer.result.pending_members)
 
     def status(self, *, timeout: float | None = None) -> AccessStatus:
-        """Return the access mode, the obstacles to switching it on, and imminent expiries.
+        """Return the access mode, the obstacles to switching access control on, and the credentials
+        that expire soon.
 
         Args:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
@@ -469,7 +473,9 @@ class AccessControl:
     def _pages(
         self, method: rpc.Method[Any, Any], items: str, key: str, timeout: float | None
     ) -> list[Any]:
-        """Return the field `items` of all pages of a list that is sorted by the field `key`."""
+        """Fetch all pages of a listing, and return their elements. `items` names the response field
+        that holds the elements, and `key` names the field by which they are sorted.
+        """
         found: list[Any] = []
         request = method.request()
         while True:
@@ -480,7 +486,9 @@ class AccessControl:
             request.after = getattr(found[-1], key)
 
     def _require_privacy(self, secret: str) -> None:
-        """Refuse to send or receive a new secret in clear text beyond this machine."""
+        """Raise InvalidRequest if a new token or password would travel to or from another machine
+        without TLS, unless the client allows clear text.
+        """
         for each in self._caller.addresses:
             if problem := self._caller.config.cleartext_problem(each, secret):
                 raise InvalidRequest(problem)
@@ -497,7 +505,9 @@ def _require_grants(role: Role, grants: Iterable[Grant]) -> None:
 
 
 def _lifetime_ms(ttl: float | None) -> int | None:
-    """Convert a token's lifetime. Unlike a lease's TTL, a large number is no sign of a mistake."""
+    """Validate a token's lifetime, and convert it from seconds to milliseconds. Very long lifetimes
+    are accepted, because they are normal for tokens, unlike for leases.
+    """
     if ttl is None:
         return None
     seconds = plain_seconds(ttl)

@@ -370,8 +370,9 @@ class LockAcquirer:
         return step
 
     def _check_holders(self, tokens: Sequence[int]) -> None:
-        """Raise Deadlock if this blocking call runs on the same event loop as the lock's holder.
-        The holder could never run to release the lock.
+        """Raise Deadlock if this call blocks the event loop on which the lock's holder runs,
+        because the holder could then never release the lock. `tokens` are the fencing tokens of the
+        current holders.
         """
         for each in tokens:
             holder = self._granted.get((self.cluster_id, each))

@@ -197,12 +197,15 @@ class Caller:
         self._has_changed_token = False
         self._logged_in_at = -inf
         self._of_old_logins: list[backend.Channel] = []
-        """The extra channels that carry the tokens of earlier logins."""
+        """The channels that still send the token of an earlier login. They stay open for their
+        calls in progress, but get no new calls.
+        """
         self._budget = RetryBudget()
         self.recovery = Recovery()
         self._channels: dict[object, backend.Channel] = {}
-        """All open channels. The key of the channel that calls use is its address. An extra
-        channel, which is being tried out or drained, is its own key.
+        """All open channels. An endpoint's main channel, which new calls use, is stored under the
+        endpoint's address. An extra channel, which is being tested or drained, is stored with the
+        channel object as its key.
         """
         self._parents: dict[object, backend.Channel] | None = None
         """The parent process's connections, kept referenced after a fork. Closing them in the child
@@ -516,8 +519,9 @@ class Caller:
                 asked.add(address)
 
     def greet(self, address: str, patience: float = 1.0) -> None:
-        """Ask an endpoint for its node name and cluster ID, and remember both. A failure is only
-        recorded. The factor `patience` lengthens the timeout.
+        """Ask an endpoint for its node name and cluster ID, and remember both. A failure is
+        recorded for outage detection, and not raised. The usual timeout is multiplied by
+        `patience`.
         """
         try:
             self._authenticate(address)
@@ -528,7 +532,8 @@ class Caller:
 
     def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its node name and the leader's name. A node responds even without a
-        quorum. After a failed call, also look for a better node behind the same address.
+        quorum. If a call to the endpoint has failed, also try new connections, because the address
+        may be a load balancer with a healthier node behind it.
         """
         redials = self._endpoints.redials(address)
         try:
@@ -588,8 +593,9 @@ class Caller:
         self._needs_login, self._logged_in_at = False, self.now()
 
     def _refresh_token(self, failure: Failure, attempts: Attempts) -> bool:
-        """After a node has refused the token, look for a new token, but not twice in a row. Return
-        whether another attempt may carry a different token.
+        """Try to obtain a new token if `failure` shows that a node rejected the current token. A
+        call does not do so for two consecutive failures. Return whether a retry may carry a
+        different token.
         """
         if not failure.is_unauthenticated:
             attempts.has_fresh_token = False  # A call can outlast a login while it is retried.
@@ -603,7 +609,9 @@ class Caller:
         return self._renew_token()
 
     def _renew_token(self) -> bool:
-        """Read the credential's file again, and plan a login. Return whether that may help."""
+        """Read the token or password file again and, if the client has a user name, require a new
+        login. Return whether a retry may carry a different token.
+        """
         self._use_credential(self.config.credential.reread())
         self._needs_login = bool(self.config.credential.user)
         return self._needs_login or self._has_changed_token
@@ -626,8 +634,9 @@ class Caller:
             backend.later([partial(each.close, why) for each in channels], channels)
 
     def _retire(self, channels: list[backend.Channel]) -> list[backend.Channel]:
-        """Keep the channels of the previous login open, because its calls and streams outlast it.
-        Remove and return the idle channels of the logins before. Needs `self.lock`.
+        """After a new login, keep the previous login's `channels` open for their calls and streams
+        in progress. Remove the idle channels of even older logins, and return them for closing.
+        Must be called with `self.lock` held.
         """
         older = [each for each in self._of_old_logins if self.is_extra(each)]
         idle = [self._channels.pop(each) for each in older if not each.is_in_use]
@@ -718,14 +727,18 @@ class Caller:
             return channel
 
     def extra_channel(self, address: str) -> backend.Channel:
-        """Open another channel to an endpoint. Calls do not use it until it is adopted."""
+        """Open an additional channel to an endpoint. Calls do not use the new channel until it is
+        passed to `adopt`.
+        """
         with self.lock:
             self.channel(address)  # Raises an error if the client is closed.
             made = backend.Channel(address, self.config, self.nesting, shuffle=True)
             return self._channels.setdefault(made, made)
 
     def adopt(self, channel: backend.Channel) -> None:
-        """Make later calls use an extra channel. The previous channel becomes an extra channel."""
+        """Make a channel from `extra_channel` the main channel of its endpoint, which new calls
+        use. The previous main channel stays open as an extra channel.
+        """
         with self.lock:
             if self._channels.pop(channel, None) is None:
                 return  # The channel was closed, for example before a fork.
@@ -740,7 +753,9 @@ class Caller:
         return channel in self._channels
 
     def close_extra(self, channel: backend.Channel) -> None:
-        """Close a channel if it is an extra channel. Its streams resume on another channel."""
+        """Close a channel, unless it is the main channel that new calls to its endpoint use. The
+        closed channel's streams resume on another channel.
+        """
         self._close(channel, "the connection was replaced")
 
     def ask(
@@ -750,7 +765,9 @@ class Caller:
         request: Request,
         timeout_s: float,
     ) -> Response | Failure:
-        """Send a request to one specific endpoint. Only a refused token leads to a retry."""
+        """Send a request to one specific endpoint. The request is retried only if the node rejects
+        the client's token.
+        """
         if problem := self.config.cleartext_problem(address):  # A member advertised the address.
             return Failure("UNAUTHENTICATED", problem, address, sent=False)
         answer = self._ask_once(address, method, request, timeout_s)

@@ -1,5 +1,5 @@
 # Generated from _async/dead_letters.py by scripts/generate_sync_client.py: do not edit.
-"""The dead letters of all queues."""
+"""Lists the dead letters of all queues: the items whose processing attempts have all failed."""
 # ruff: noqa: ASYNC109 - `timeout` is the time limit of each request
 
 from collections.abc import Iterator
@@ -13,14 +13,14 @@ from kvraft_client.rpc import LIST_DEAD_LETTERS
 
 
 class DeadLetterMethods:
-    """Finds dead letters without knowing the queues."""
+    """Lists the dead-letter items of all queues, without needing each queue's prefix."""
 
     _caller: Caller
 
     def dead_letters(
         self, prefix: Data = "", *, timeout: float | None = None
     ) -> Iterator[DeadLetter]:
-        """Yield the items that have used all their attempts, of every `Queue`.
+        """Yield the dead letters of every `Queue`: the items that have used all their attempts.
 
         Args:
             prefix: Include only the queues whose keys have this prefix.

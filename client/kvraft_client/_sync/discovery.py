@@ -38,7 +38,9 @@ class Connections(Recovering, Protocol):
     def ask(
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response | Failure:
-        """Send a request to one specific endpoint, without retries."""
+        """Send a request to one specific endpoint. The request is retried only if the node rejects
+        the client's token.
+        """
 
     def close_all_but(self, kept: Collection[str]) -> None:
         """Close the connections to all addresses that are not in `kept`."""
@@ -59,8 +61,8 @@ class Discovery:
         self._due, self._stopped = backend.Event(), backend.Event()
         self._watches = MemberWatches(caller.nesting, self._announced, self._due.set)
         self._listed: dict[str, None] = {}
-        """The addresses in the last confirmed member list and in all later announcements. The
-        client tries them if none of its endpoints has a quorum.
+        """The addresses in the last member list that a quorum confirmed, and in all member lists
+        that nodes have pushed since. The client tries them if none of its endpoints has a quorum.
         """
 
     def start(self) -> None:
@@ -158,7 +160,9 @@ class Discovery:
     def _report(
         self, caller: Connections, cluster_id: int, down: list[str]
     ) -> policy.MemberReport:
-        """Return the confirmed member list, or else every address that may lead to a member."""
+        """Fetch the member list. If no node can confirm the list with a quorum, return all
+        unconfirmed member addresses that the client has heard of instead.
+        """
         with caller.lock:
             listed, self._listed = list(self._listed), {}
         try:

@@ -1,5 +1,5 @@
 # Generated from _async/member_watches.py by scripts/generate_sync_client.py: do not edit.
-"""Listens to the nodes' announcements of the members' addresses, for endpoint discovery."""
+"""Receives the member lists that nodes push after a membership change, for endpoint discovery."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -18,8 +18,8 @@ _Stream = backend.Stream[cluster_pb2.WatchMembersResponse]
 class MemberWatches:
     """One stream from each endpoint, on which the node sends the member list after every change.
 
-    A node sends the addresses of its successors before it is removed. The client listens to every
-    endpoint, because any one of them may be the last to leave, or may be cut off.
+    Before a node is removed, it sends the addresses of the members that take over. The client
+    listens to every endpoint, because any one of them may be the last to leave, or may be cut off.
     """
 
     def __init__(
@@ -31,7 +31,9 @@ class MemberWatches:
         """`on_list` receives each member list. `on_end` is called when a working stream closes."""
         self._nesting, self._on_list, self._on_end = nesting, on_list, on_end
         self._streams: dict[str, tuple[_Stream, backend.Event]] = {}
-        """The open streams by address, each with an event that its reader sets at the end."""
+        """The open streams by address, each with an event that is set when the stream's reader task
+        exits.
+        """
 
     def listen(self, channels: Iterable[backend.Channel]) -> None:
         """Open a stream on each of these channels, unless its endpoint already has one."""
@@ -48,9 +50,11 @@ class MemberWatches:
                 raise
 
     def stop(self) -> None:
-        """Close the streams, and wait until gRPC has reported that to their readers.
+        """Cancel the streams, and wait until gRPC has delivered the cancellation to their reader
+        tasks.
 
-        A report that arrived after the event loop has closed would make the next loop log an error.
+        A cancellation that arrived after the event loop has closed would make the process's next
+        event loop log an error.
         """
         streams = list(self._streams.values())
         for stream, _ in streams:

@@ -1,5 +1,6 @@
 # Generated from _async/recovery.py by scripts/generate_sync_client.py: do not edit.
-"""Holds a client's calls during an outage, and checks in the background whether the nodes are back.
+"""Pauses a client's calls during an outage, and checks in the background whether the nodes are
+back.
 
 This module does the I/O; `policy.outage` makes the decisions.
 """
@@ -20,11 +21,13 @@ from kvraft_client.shared_turns import SharedTurns, turns_for
 _LOG = logging.getLogger("kvraft_client")
 
 HOLD_MAX_S = 10.0
-"""Maximum duration of one wait of a call. The wait then counts as a failed attempt."""
+"""Maximum time for which a call waits at once for an outage to end. A wait that reaches this limit
+counts as a failed attempt.
+"""
 
 
 class Recovering(Protocol):
-    """The client internals that the recovery needs. Implemented by `Caller`."""
+    """The client internals that `Recovery` needs. Implemented by `Caller`."""
 
     config: ClientConfig
     lock: Any
@@ -48,23 +51,25 @@ class Recovering(Protocol):
         """Whether the client was closed."""
 
     def greet(self, address: str, patience: float = 1.0) -> None:
-        """Ask an endpoint for its status, and report the result to the recovery."""
+        """Ask an endpoint for its status, and record the result in the client's `Recovery`."""
 
     def disconnect(self, address: str) -> None:
         """Close the channel to an endpoint, unless it is connected or a call is using it."""
 
 
 class Recovery:
-    """The outage of one client: the calls that wait, and the task that checks the endpoints.
+    """Pauses one client's calls during an outage, while a background task checks the endpoints.
 
     The checks run in a task of their own, so that they do not depend on the timeouts of the calls.
-    The task runs only while calls are waiting. It polls for its turn, so no client ever depends on
-    another client's thread or event loop to wake it.
+    The task runs only while calls are waiting. The clients of a process take turns to check
+    endpoints. Each client's task polls for its turn, so no client ever depends on another client's
+    thread or event loop to wake it.
     """
 
     def __init__(self) -> None:
         self.outage = Outage()
-        """Protected by the Caller's lock, like the other attributes."""
+        """The client's recent failures. Protected by the Caller's lock, like the other attributes.
+        """
         self._turns: SharedTurns | None = None
         self._waiting: dict[backend.Event, None] = {}
         """One event for each waiting call, in order of arrival."""
@@ -94,7 +99,8 @@ class Recovery:
     def hold(self, caller: Recovering, attempts: Attempts, until: float) -> Failure | None:
         """Wait during an outage until an attempt may succeed, at most until the time `until`.
 
-        Return the cause of the outage if the call's time has run out, and otherwise None.
+        Return the cause of the outage if the wait timed out and the outage continues, and otherwise
+        None.
         """
         woken = backend.Event()
         try:
@@ -112,7 +118,9 @@ class Recovery:
             self._waiting.pop(woken, None)
 
     def defers_poll(self, caller: Recovering) -> bool:
-        """Return whether to skip a poll of the member list. An outage allows one poll per turn."""
+        """Return whether endpoint discovery should skip its next poll of the member list. During an
+        outage, the client polls at most once after each of its endpoint checks.
+        """
         with caller.lock:
             had_turn, self._had_turn = self._had_turn, False
             return self.outage.is_on(caller.addresses) and self._start(caller) and not had_turn
@@ -126,7 +134,9 @@ class Recovery:
             backend.wait(ended, CLOSE_TIMEOUT_S)
 
     def _start(self, caller: Recovering) -> bool:
-        """Keep the task running. Return False if the calls must check the endpoints themselves."""
+        """Start the background task that checks the endpoints, or keep it running. Return False if
+        no such task can run, so that the calls must check the endpoints themselves.
+        """
         if caller.is_closed or caller.config.memory is not None or is_uwsgi_master():
             return False
         self._is_wanted = True
@@ -163,7 +173,9 @@ class Recovery:
             ended.set()
 
     def _goes_on(self, caller: Recovering) -> bool:
-        """Return whether the outage lasts, and a call has waited since the task's last poll."""
+        """Return whether the background task should keep checking the endpoints. It should if the
+        outage continues and a call has waited since the task's previous iteration.
+        """
         with caller.lock:
             is_wanted, self._is_wanted = self._is_wanted or bool(self._waiting), False
             if is_wanted and not caller.is_closed and self.outage.is_on(caller.addresses):
@@ -172,7 +184,9 @@ class Recovery:
             return False
 
     def _retire(self) -> None:
-        """Record that the task checks no more endpoints, so that no call waits for it."""
+        """Record that the background task has stopped checking the endpoints, and wake the calls
+        that were waiting for its result.
+        """
         self._task = self._ended = None
         self.wake()
 

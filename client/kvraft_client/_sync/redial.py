@@ -21,7 +21,7 @@ DRAIN_POLL_S = 0.05
 
 
 class Connections(Protocol):
-    """The client internals that the search needs. Implemented by `Caller`."""
+    """The client internals that `NodeSearch` needs. Implemented by `Caller`."""
 
     lock: Any
     nesting: backend.Nesting
@@ -39,16 +39,20 @@ class Connections(Protocol):
         """Return the channel that calls to an endpoint use."""
 
     def extra_channel(self, address: str) -> backend.Channel:
-        """Open another channel to an endpoint. Calls do not use it until it is adopted."""
+        """Open an additional channel to an endpoint. Calls do not use the new channel until it is
+        passed to `adopt`.
+        """
 
     def adopt(self, channel: backend.Channel) -> None:
-        """Make later calls use an extra channel. The previous channel becomes an extra channel."""
+        """Make a channel from `extra_channel` the main channel of its endpoint, which new calls
+        use. The previous main channel stays open as an extra channel.
+        """
 
     def is_extra(self, channel: backend.Channel) -> bool:
         """Return whether a channel is open, but not used for new calls."""
 
     def close_extra(self, channel: backend.Channel) -> None:
-        """Close a channel if it is an extra channel."""
+        """Close a channel, unless it is the main channel that new calls to its endpoint use."""
 
     def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
         """Record that this thread's call has finished."""
@@ -68,14 +72,16 @@ class _Candidate:
 
 
 class NodeSearch:
-    """One health check of an endpoint whose connection is suspect.
+    """Looks for a node with a quorum behind one endpoint, after a call to that endpoint failed.
 
-    The search asks for the status on the present connection first. Unless a node with a quorum
-    responds, it also asks on new connections. The requests overlap, so a connection to a silent
-    node costs only the pause until the next connection, and a slow link has the full timeout.
+    The search first sends a status request on the current connection. Unless a node with a quorum
+    responds, the search also opens new connections, which a load balancer may route to other nodes.
+    The requests overlap, so an unresponsive node delays the search only until the next connection
+    is opened, and a slow link still gets the full timeout.
 
-    The present connection is replaced only by a better one. Even then, its calls in flight may
-    finish. Its watches and waiting lock requests resume on the new connection afterwards.
+    The current connection is replaced only if a new connection reaches a healthier node. Even then,
+    the calls in flight on the old connection may finish. Its watches and waiting lock requests
+    resume on the new connection afterwards.
     """
 
     def __init__(self, caller: Connections, address: str, redials: Redials) -> None:
@@ -85,9 +91,10 @@ class NodeSearch:
         self._news, self._decided = backend.Event(), backend.Event()
 
     def run(self, limit_s: float) -> cluster_pb2.StatusResponse:
-        """Return the status of the node that the endpoint's calls reach from now on.
+        """Choose the best connection for the endpoint's future calls, and return the status of the
+        node that this connection reaches.
 
-        If no node responds within `limit_s` seconds, raise the error of the present connection.
+        If no node responds within `limit_s` seconds, raise the error of the current connection.
         """
         try:
             try:
@@ -141,7 +148,9 @@ class NodeSearch:
         return status is not None and status.quorum_reachable
 
     def _rank(self, candidate: _Candidate) -> int:
-        """Return 2 for a node with a quorum, 1 for a node without, and 0 for an unusable one."""
+        """Rank a connection: 2 if its node has a quorum, 1 if its node has no quorum, and 0 if no
+        node has responded or a new connection has reached a different cluster.
+        """
         status = candidate.status
         if status is None:
             return 0
@@ -155,7 +164,9 @@ class NodeSearch:
         self._candidates.append(candidate)
 
     def _attend(self, candidate: _Candidate, limit_s: float) -> None:
-        """Ask for the status on one connection, and close that connection if another one wins."""
+        """Send a status request on one connection. If the search chooses a different connection,
+        close this connection once its calls have finished.
+        """
         caller, channel = self._caller, candidate.channel
         before = caller.nesting.enter()
         try:

@@ -22,8 +22,8 @@ of a lease's keys in one step when the lease expires.
 FILLED_FOR = 0.01
 """A shared lease accepts new keys only for this fraction of its TTL after its creation.
 
-The lease is then renewed once, so that even its newest key lasts for the full TTL. If the process
-dies before that renewal, keys expire slightly early.
+The next result with the same retention gets a new lease, and renews the old one once. If no such
+result follows, the newest keys of the old lease expire early by up to this fraction.
 """
 
 
@@ -35,8 +35,9 @@ class _SharedLease:
 
 
 class LeasePool:
-    """A pool of leases, each of which expires many stored results. New results with the same
-    retention period are attached to the same lease.
+    """A pool of shared leases. When a lease expires, the store deletes the many stored call results
+    that are attached to it. New results with the same retention period are attached to the same
+    lease.
     """
 
     def __init__(self, kv: Client) -> None:

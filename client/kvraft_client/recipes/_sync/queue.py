@@ -182,8 +182,8 @@ class Queue:
                 If it raises an exception, or the store rejects its operations, the error is logged
                 and the item is retried after a pause.
             at_most: Return after this many completed items.
-            with_item: Pass the handler a QueueItem instead of the body. The item's fence costs two
-                more writes for each item.
+            with_item: Pass the handler a QueueItem instead of the body. The QueueItem's fencing
+                token costs two more writes for each item.
 
         Returns:
             The number of items that this call completed.
