@@ -47,9 +47,8 @@ class Pod(NamedTuple):
     def of(cls, pod: Object) -> "Pod":
         metadata, status = pod["metadata"], pod["status"]
         conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
-        node = {each["name"]: each for each in status.get("containerStatuses", ())}.get(
-            "kvraft", {}
-        )
+        containers = {each["name"]: each for each in status.get("containerStatuses", ())}
+        node = containers.get("kvraft", {})
         return cls(
             metadata["name"],
             metadata["uid"],

@@ -312,7 +312,7 @@ def test_the_mean_duration_decides_whether_a_disk_is_fast(node, monkeypatch, too
             node.loop.run_one()
 
     first = ways.index("loop")
-    assert 20 < first < 60
+    assert 20 < first < 30
     assert ways[first:79] == ["loop"] * (79 - first), "two hiccups change nothing"
     slow = 78 + len(took)
     assert ways[slow : slow + 4] == ["thread"] * 4
