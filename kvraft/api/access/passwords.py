@@ -81,10 +81,15 @@ def derive_token(password: bytes, salt: bytes) -> bytes:
     return TOKEN_PREFIX + key.hex().encode()
 
 
-@lru_cache(maxsize=TABLE_ROWS)
 def source_of(caller: str) -> str:
     """Return a caller's IP address, or its /64 network for IPv6, whose hosts choose addresses."""
-    host = unquote(caller).removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0]
+    return _source_of_host(caller.rpartition(":")[0])
+
+
+@lru_cache(maxsize=TABLE_ROWS)
+def _source_of_host(host: str) -> str:
+    """The cache key has no port, because each new connection would otherwise add an entry."""
+    host = unquote(host).removeprefix("ipv4:").removeprefix("ipv6:")
     with suppress(ValueError):
         address = IPv6Address(host.strip("[]"))
         return str(address.ipv4_mapped or address.packed[:8].hex())

@@ -307,6 +307,12 @@ async def test_a_source_is_an_address_or_an_ipv6_network(callers):
     assert source not in (source_of(ELSEWHERE), source_of("2001:db8:0:1::1:1"))
 
 
+async def test_the_connections_of_one_host_share_one_cached_source():
+    sources = [source_of(f"192.0.2.1:{port}") for port in range(1, 100)]
+
+    assert all(each is sources[0] for each in sources)
+
+
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_a_password_without_tls_is_logged_and_from_afar_raises_a_warning(has_tls, caplog):
     plain = PlainPasswords(has_tls=has_tls)
