@@ -25,7 +25,8 @@ def main() -> None:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "kvraft":
             raise
-        text = f"the command line needs {error.name}: pip install 'kvraft[cli]'"
+        advice = "pip install 'kvraft[cli]', or 'kvraft[server,cli]' to run nodes too"
+        text = f"the command line needs {error.name}: {advice}"
         print(f"kvraft: error: {text}", file=sys.stderr)  # noqa: T201 - a command's output
         sys.exit(1)
     try:

@@ -396,6 +396,9 @@ class Replica:
             return
         version = self.machine.version
         is_early = version < NEWEST_VERSION and version < version_of(command)
+        if is_early and not self.machine.cluster_id:  # the version is not known yet
+            done(cast("RequestFailure", self._denied_locally()))
+            return
         if is_early and (early := too_early(self.consensus, self.machine, command)):
             done(early)
             return
@@ -874,15 +877,18 @@ class Replica:
 
     def _denied(self) -> RequestFailure | None:
         """Return why this node cannot serve requests that need a quorum, or None if it can."""
-        if not self._stopping and not self.consensus.quorum_reachable():
+        denied = self._denied_locally()
+        if denied is None and not self.consensus.quorum_reachable():
             return self._no_quorum("no majority of the nodes is reachable")
-        return self._denied_locally()
+        return denied
 
     def _denied_locally(self) -> RequestFailure | None:
         if self._stopping:
             return self._shutting_down()
         if not self.machine.cluster_id:
-            return self._no_quorum(f"{self.name} is waiting for its cluster to be bootstrapped")
+            text = f"{self.name} is waiting for its cluster to be bootstrapped, or to send it data"
+            advice = "see `kvraft status`; only a new cluster needs `kvraft bootstrap`"
+            return replace(self._no_quorum(text), advice=advice)
         return None
 
     def _on_forward(self, peer: str, forward: Forward) -> None:

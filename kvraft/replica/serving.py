@@ -24,8 +24,8 @@ LOCKED: Final = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
         "this node requires access control, and accepts only its recovery token until it has"
-        " applied `kvraft access on`; in a new or restored cluster, use that token to create an"
-        " administrator and to run the command",
+        " applied `kvraft access on`; give that token with --token-file to run `kvraft bootstrap`"
+        " (only in a new cluster), to create an administrator, and to run `kvraft access on`",
     )
 )
 _ON: Final = Mode.ON

@@ -268,7 +268,7 @@ def upgrade(
             print_done(settings, text, {"held": step is Step.HOLD})
             return
         nodes = all_statuses(settings) if check else settings.statuses(kv)
-    require_answer(nodes)
+    require_answer(settings, nodes)
     versions = sorted({node.command_version for node in nodes if node.command_version})
     waits = list(dict.fromkeys(line for node in nodes for line in node.upgrade_waits_for))
     problems = _upgrade_problems(nodes) if check else []

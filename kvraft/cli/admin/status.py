@@ -10,7 +10,8 @@ from typing import Annotated, Any
 import typer
 
 from kvraft.cli.admin.voters import members_told, voter_problem
-from kvraft.cli.ui.exit_status import CREDENTIAL_ADVICE, failure, tell
+from kvraft.cli.ui.credentials import credential_advice
+from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import output_width, print_json, print_table
 from kvraft.cli.ui.reachability import absence_of
@@ -75,7 +76,7 @@ def status(
         _tell_members(nodes)
         warn(named_problems(nodes))
         _tell_upgrade(nodes)
-    require_answer(nodes)
+    require_answer(settings, nodes)
     if problem is not None:
         raise failure(f"error: timed out after {wait:g} s: {problem}")
 
@@ -120,12 +121,20 @@ def _other_endpoints(settings: Settings, nodes: Sequence[NodeStatus]) -> list[st
     ]
 
 
-def require_answer(nodes: Sequence[NodeStatus]) -> None:
+def require_answer(settings: Settings, nodes: Sequence[NodeStatus]) -> None:
+    """Fail unless at least one node has reported its status."""
+    if denied := _fatal_refusal(nodes):
+        raise failure(f"error: {denied}{credential_advice(settings.token_file, settings.user)}")
     if all(node.error is not None for node in nodes):
-        if denied := next((node.error for node in nodes if node.access_denied), None):
-            raise failure(f"error: {denied} ({CREDENTIAL_ADVICE})")
         absence = absence_of(",".join(node.endpoint for node in nodes))
         raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
+
+
+def _fatal_refusal(nodes: Sequence[NodeStatus]) -> str | None:
+    """Return the first refusal of the caller, if no node has reported its status."""
+    if any(node.error is None for node in nodes):
+        return None
+    return next((node.error for node in nodes if node.access_denied), None)
 
 
 def _tell_members(nodes: Iterable[NodeStatus]) -> None:
@@ -247,9 +256,12 @@ def print_nodes(nodes: Sequence[NodeStatus]) -> None:
             shown = [each for each in shown if each[0] != name]
     names, *rows = zip(*shown, strict=True)
     print_table(names, rows)
+    endpoints: dict[str, list[str]] = {}
     for node in nodes:
-        if node.error is not None:
-            typer.echo(f" {node.endpoint}: {printable(' '.join(node.error.split()))}")
+        if node.error not in (None, _fatal_refusal(nodes)):  # `require_answer` prints the latter
+            endpoints.setdefault(str(node.error), []).append(node.endpoint)
+    for error, affected in endpoints.items():
+        typer.echo(f" {', '.join(affected)}: {printable(' '.join(error.split()))}")
 
 
 def _node_row(node: NodeStatus) -> Sequence[Any]:

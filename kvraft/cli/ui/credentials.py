@@ -38,6 +38,13 @@ def credential_arguments(
     return {"token": None, "user": user}
 
 
+def credential_advice(token_file: str | None, user: str | None) -> str:
+    """Return the advice to append to an UNAUTHENTICATED error; empty if there is a credential."""
+    if token_file or user or any(map(os.environ.get, (*TOKEN_VARIABLES, "KVRAFT_USER"))):
+        return ""
+    return " (set $KVRAFT_TOKEN, or give --token-file or --user)"
+
+
 def credential_variables(arguments: dict[str, Any]) -> dict[str, str]:
     """Return the environment variables that give a child process the same credential."""
     from kvraft_client.credential import VARIABLES  # noqa: PLC0415 - slow to import

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""
-CREDENTIAL_ADVICE = "set $KVRAFT_TOKEN, or give --token-file or --user"
 _TOKEN = re.compile(r"kvr_[\w-]{32,}")
 """Matches a token in an error message, which may quote a token given as an argument by mistake."""
 
@@ -150,9 +149,7 @@ def _status_of(error: Any) -> int | None:
         told = "\n".join(map(printable, str(error).split("\n")))
         typer.echo(f"kvraft: error: {told}", err=True)
         return 1
-    lacks_credential = getattr(error, "reason", None) == "UNAUTHENTICATED"
-    advice = f" ({CREDENTIAL_ADVICE})" if lacks_credential else ""
-    return _tell(f"error: {error}{advice}", 1)
+    return _tell(f"error: {error}{getattr(error, 'credential_advice', '')}", 1)
 
 
 def _advice(error: Any) -> str:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kvraft.cli.ui.credentials import credential_arguments, credential_variables
+from kvraft.cli.ui.credentials import credential_advice, credential_arguments, credential_variables
 from kvraft.cli.ui.exit_status import interrupted, note, noting
 from kvraft.cli.ui.help_pages import EVERYWHERE, Group, Page
 from kvraft.cli.ui.reachability import (
@@ -160,6 +160,16 @@ class Settings:
         """If no node is listening, replace an Unreachable error's message with advice."""
         if type(error).__name__ == "Unreachable" and (absence := absence_of(self._endpoints())):
             error.args = (absence,)
+
+    @contextmanager
+    def advising(self) -> Iterator[None]:
+        """Attach `credential_advice` to an UNAUTHENTICATED error, for `exit_status` to print."""
+        try:
+            yield
+        except Exception as error:
+            if getattr(error, "reason", None) == "UNAUTHENTICATED":
+                vars(error)["credential_advice"] = credential_advice(self.token_file, self.user)
+            raise
 
     def _require_listener(self) -> None:
         """Raise NoEndpointReachable if no node is listening, unless --timeout was given."""
@@ -359,7 +369,7 @@ def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
         behind = shared(**{each.name: given.pop(each.name) for each in added})
         settings = replace(merged(context.obj, behind), fails_fast=not asks_each)
         try:
-            with noting():
+            with noting(), settings.advising():
                 run(settings, **given)
         except (Exception, KeyboardInterrupt) as error:
             settings.explain(error)
@@ -381,7 +391,8 @@ def _with_output(run: _Run, *, may_reach: bool) -> _Run:
         behind = shared(**{each.name: given.pop(each.name) for each in (*_REPORTING, *access)})
         settings = merged(context.obj, behind)
         reached = {"settings": settings} if may_reach else {}
-        run(**given, **reached, as_json=settings.as_json)
+        with settings.advising():
+            run(**given, **reached, as_json=settings.as_json)
 
     return _with_parameters(command, [_CONTEXT, *own, *access, *_REPORTING])
 

@@ -154,14 +154,18 @@ class EtcdJsonApi:
         requests = Requests(method.request, request.body)
         try:
             if method.streams_responses:
-                return await self._stream(request, method, requests)
+                await self._stream(request, method, requests)
+                return None
             return await self._unary(request, method, requests)
         except CallError as error:
             if error.reason is Reason.NO_QUORUM:  # a load balancer may then choose another node
                 request.connection.close_after_response()
             failure = self._failure(method, error)
             if not request.is_begun:
-                return failure
+                if not method.streams_responses:
+                    return failure
+                # As in etcd, a stream's error is a chunk too: Patroni reads nothing else.
+                request.begin(failure.status, self._headers())
             await request.write(failure.body)
             return None
         finally:
@@ -206,9 +210,7 @@ class EtcdJsonApi:
             await self._scheduler.pause(Priority.BULK)  # a write to a fast client never waits
         return None
 
-    async def _stream(
-        self, request: Request, method: Method, requests: Requests
-    ) -> Response | None:
+    async def _stream(self, request: Request, method: Method, requests: Requests) -> None:
         """Send each response as one line, in its own chunk: some clients parse chunk by chunk."""
         # A stream keeps its body, as bytes and as text, for as long as it is open.
         kept = 2 * len(request.body) if len(request.body) > LARGE_BYTES else 0
@@ -232,7 +234,8 @@ class EtcdJsonApi:
             else first
         )
         await method.handler(given, context, send)
-        return None if request.is_begun else Response(200)
+        if not request.is_begun:
+            request.begin(200, self._headers())
 
     async def _json(self, request: Request, method: Method, data: bytes) -> deque[bytes]:
         """Convert an encoded response to blocks of JSON, which count against the buffer budget."""

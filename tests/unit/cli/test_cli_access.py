@@ -109,6 +109,20 @@ def test_an_ordinary_mistake_is_answered_with_advice(tmp_path, line, advice):
     assert advice in run(line, 1, KVRAFT_TOKEN="").stderr
 
 
+@pytest.mark.parametrize("command", ["get a", "status"])
+def test_a_caller_with_a_wrong_credential_is_not_told_to_give_one(node, tmp_path, command):
+    node.user("ann", "read a")
+    (tmp_path / "wrong").write_text(wrong := node.admin_token[:-4] + "0000")
+    for options, variables in (
+        ("--token-file wrong", {}),
+        ("--user ann --password-file wrong", {}),
+        ("", {"KVRAFT_TOKEN": wrong}),
+        ("", {"KVRAFT_USER": "ann", "KVRAFT_PASSWORD": "wrong"}),
+    ):
+        told = run(f"{command} {options}", 1, **{"KVRAFT_TOKEN": "", **variables}).stderr
+        assert ("error: " in told, "--token-file" in told) == (True, False), told
+
+
 @pytest.mark.parametrize(
     "line",
     [
@@ -141,7 +155,9 @@ def test_from_dry_run_to_on_and_off(node):
     run("access on")
     assert run("access status").stdout == "mode: on\nusers: 2\nadmins: root\n"
     assert as_json("status", KVRAFT_TOKEN=shop)["nodes"][0]["access_mode"] == "on"
-    assert "set $KVRAFT_TOKEN" in run("status", 1, KVRAFT_TOKEN="").stderr
+    refused = run("status", 1, KVRAFT_TOKEN="")
+    assert "set $KVRAFT_TOKEN" in refused.stderr
+    assert refused.output.count("no valid credential") == 1
     assert run("access check shop write shop/1").stdout == "allowed by role shop: write shop/*\n"
     assert "read on 'shop/1'" in run("access check shop read shop/1", 2).stdout
     run("access off", 1, KVRAFT_TOKEN=shop)

@@ -5,12 +5,14 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure
+from kvraft.core.access_commands import Mode, SetAccess
 from kvraft.core.commands import (
     Entry,
     Limit,
     Member,
     MemberDisk,
     Outcome,
+    Put,
     Reason,
     SetLimits,
     Upgrade,
@@ -331,6 +333,19 @@ def test_a_hold_that_is_not_stored_yet_stops_the_upgrade_for_a_removal(rig):
 
     assert (denied.reason, held) == (Reason.UPGRADE_PENDING, [None])
     assert rig.replica.machine.version == FIRST_VERSION
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+def test_a_node_without_a_cluster_names_the_bootstrap_instead_of_an_upgrade(
+    rig, monkeypatch, has_quorum
+):
+    empty = type(rig)()
+    monkeypatch.setattr(empty.consensus, "quorum_reachable", lambda: has_quorum)
+    (ordinary,) = empty.submit(Put(b"k", b"v"))
+
+    assert empty.submit(SetAccess(Mode.ON)) == [ordinary]
+    assert (ordinary.reason, ordinary.outcome) == (Reason.NO_QUORUM, Outcome.NOT_APPLIED)
+    assert "`kvraft bootstrap`" in ordinary.advice
 
 
 def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):

@@ -146,6 +146,16 @@ async def test_a_watch_sends_each_message_as_one_line_in_its_own_chunk(http):
         assert (json.loads(await chunk(reader)), await chunk(reader)) == ({"error": error}, b"")
 
 
+async def test_a_stream_that_ends_before_its_first_message_is_chunked_too(http):
+    """Patroni reads only chunks from a watch, whatever the status is."""
+    empty = await post(http, "lease/keepalive")
+    http.grpc.services.stop()
+    failed = await post(http, "watch", {"create_request": KEY})
+
+    assert (failed.status, failed.json["error"]["code"]) == (503, 14)
+    assert [it.headers.get("transfer-encoding") for it in (failed, empty)] == ["chunked"] * 2
+
+
 async def test_a_watch_ends_when_its_client_leaves(http):
     async with unread(http, "watch", json.dumps({"create_request": KEY})):
         await until(lambda: len(http.node.watches) == 1)
