@@ -1,6 +1,7 @@
 """The manual's commands for etcdctl and for the import. Other tests run its other examples."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -17,12 +18,11 @@ PAGE = Page("etcd.md")
 (CONNECT,) = PAGE.take("Connecting")
 (GATEWAY,) = PAGE.take("The JSON gateway", ["toml"])
 (WITH_TLS,) = PAGE.take("Connecting with TLS")
-ENABLE = [
-    *PAGE.take("1. Create the user root"),
-    *PAGE.take("2. Create a user for each program"),
-    *PAGE.take("3. Enable authentication and log in"),
-]
-(NEW_PASSWORD,) = PAGE.take("Changing a password")
+ROOT_USER, WITHOUT_ROOT = PAGE.take("1. Create the user root")
+USERS = PAGE.take("2. Create a user for each program")
+ENABLE, LOG_IN = PAGE.take("3. Enable authentication and log in")
+NEW_PASSWORD = re.sub(r"\$ patronictl .*\n", "", "".join(PAGE.take("Changing a password")))
+"""test_patroni.py runs the whole procedure."""
 (BACKUP,) = PAGE.take("Taking a backup")
 (DISABLE,) = PAGE.take("Disabling authentication")
 (PATRONI,) = PAGE.take("Patroni", ["yaml"])
@@ -72,7 +72,9 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
     shell.issue_certificates()
     shell.run(trust)
     start(GATEWAY + client_tls)
-    shell.run(WITH_TLS, *ENABLE, NEW_PASSWORD, HISTORY)
+    shell.run(WITH_TLS, ROOT_USER, *USERS, ENABLE, LOG_IN)
+    shell.run(*SECURITY.take("1. Create an administrator"), "unset KVRAFT_USER")
+    shell.run(WITHOUT_ROOT, NEW_PASSWORD, LOG_IN, HISTORY)
 
     settings = yaml.safe_load(shell.here(PATRONI))["etcd3"]
     settings["password"] = (tmp_path / "patroni.password").read_text().strip()
@@ -88,6 +90,8 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
     node.data = tmp_path / "restored"
     start(GATEWAY + client_tls, "--restore", str(tmp_path / "backup.kvraft"))
     assert "one" in shell.run("etcdctl get /service/shop/leader")[0]
+    shell.run(*Page("recovery.md").take("Restoring the store of Patroni"))
+    assert shell.run("etcdctl get --prefix /service/shop/") == [""]
     shell.run(DISABLE)
 
 

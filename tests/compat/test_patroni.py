@@ -18,11 +18,13 @@ import pytest
 import yaml
 from compat import manual, tools
 from compat.clusters import LIMIT_S, Access, addresses, in_background
+from guide import Page, Shell
 from waiting import until
 
 TTL_S = 20
 """The shortest leader lease that Patroni accepts."""
 LOGIN = {"username": "patroni", "password": secrets.token_hex()}
+ADMINISTRATOR = f"alice:{secrets.token_hex()}"
 STORE_FAILURE = re.compile(r".*(?:demoting self because DCS|Error communicating with DCS).*")
 FAILSAFE = "continue to run as a leader because failsafe mode is enabled"
 
@@ -62,7 +64,8 @@ class Member:
                 "parameters": {"fsync": "off", "unix_socket_directories": ""},
             },
         }
-        folder.joinpath(f"{name}.yml").write_text(json.dumps(settings))
+        self.settings = folder / f"{name}.yml"
+        self.settings.write_text(json.dumps(settings))
 
     def start(self):
         with self._folder.joinpath(f"{self.name}.log").open("ab") as log:
@@ -88,7 +91,7 @@ class Member:
 
     def control(self, *arguments):
         """Run patronictl, and return its output."""
-        command = [self._programs / "patronictl", "-c", self._folder / f"{self.name}.yml"]
+        command = [self._programs / "patronictl", "-c", self.settings]
         return subprocess.check_output([*command, *arguments], env=tools.environment(), text=True)
 
     def query(self, statement):
@@ -135,6 +138,8 @@ def access():
             "role add shop",
             "role grant-permission shop --prefix readwrite /service/shop/",
             "user grant-role patroni shop",
+            f"user add {ADMINISTRATOR}",
+            "user grant-role alice root",
         ]
     )
 
@@ -182,7 +187,30 @@ def seconds_to_take_over(successor, fault):
     return time.monotonic() - started
 
 
-def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members):
+def change_the_password(shell, members):
+    """Follow docs/etcd.md, and return the new password."""
+    pause, change, resume = Page("etcd.md").take("Changing a password")
+    shell.run(pause)
+    password = (shell.folder / "patroni.password").read_text().strip()
+    for file in (each.settings for each in members):
+        file.write_text(file.read_text().replace(LOGIN["password"], password))
+    shell.run(change, resume)
+    return password
+
+
+def start_again_without_keys(shell, primary, replica):
+    """Follow docs/recovery.md, in a store whose leader key names a former primary."""
+    for member in (replica, primary):
+        member.process.terminate()
+        member.process.wait(LIMIT_S)
+    shell.run(f"kvraft put /service/shop/leader {replica.name}")
+    shell.run(*Page("recovery.md").take("Restoring the store of Patroni"))
+    primary.start()
+    until(primary.is_primary, LIMIT_S)
+    replica.start()
+
+
+def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members, store, request, tmp_path):
     first = until(lambda: next(filter(Member.is_primary, members), None), LIMIT_S)
     (second,) = set(members) - {first}
     until(lambda: second.query("select 1"), LIMIT_S)
@@ -203,6 +231,22 @@ def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members):
     print(f"failover: {after_shutdown:.1f} s after a shutdown, {after_crash:.1f} s after a crash")
     assert after_shutdown < TTL_S - 5 < after_crash < TTL_S + 15
     assert [line for member in members for line in STORE_FAILURE.findall(member.log())] == []
+
+    if request.node.callspec.params["store"] == "closed":  # one run of the manual is enough
+        shell = Shell(tmp_path, {}, [tools.python(), request.getfixturevalue("etcdctl").parent])
+        shell.variables |= {
+            "PATRONICTL_CONFIG_FILE": str(second.settings),
+            "ETCDCTL_USER": ADMINISTRATOR,
+            **dict.fromkeys(("ETCDCTL_ENDPOINTS", "KVRAFT_ENDPOINTS"), ",".join(store.endpoints)),
+        }
+        since = len(second.log())
+        password = change_the_password(shell, members)
+        replicate_a_row(second, first, 5)
+        assert "demot" not in second.log()[since:].lower()
+
+        shell.variables |= {"KVRAFT_USER": LOGIN["username"], "KVRAFT_PASSWORD": password}
+        start_again_without_keys(shell, second, first)
+        replicate_a_row(second, first, 6)
 
 
 @pytest.mark.parametrize("store", ["open"], indirect=True)

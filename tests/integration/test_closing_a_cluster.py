@@ -21,7 +21,7 @@ from waiting import until
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
+from kvraft_chaos.machine import free_base_port, free_ports
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from kvraft_client.testing import LocalCluster
 
@@ -43,12 +43,14 @@ DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
 (BACKUPS,) = PAGE.take("Backups")
 (NODES,) = PAGE.take("Compose and Kubernetes")
-(NEVER_OPEN,) = PAGE.take("A cluster that is never open")
+NEVER_OPEN = PAGE.take("A cluster that is never open")
+(NEVER_OPEN_SETTINGS,) = PAGE.take("A cluster that is never open", ["toml"])
 ROTATE = PAGE.take("Expiry and rotation")
 (DISABLE,) = PAGE.take("Revocation")
 (LEASES,) = PAGE.take("Leases")
 (QUOTAS,) = PAGE.take("Quotas")
-RANDOM, RECOVER = PAGE.take("Recovery")
+RANDOM, INSTALL_TOKEN, RECOVER = PAGE.take("Recovery")
+(RECOVERY_SETTING,) = PAGE.take("Recovery", ["toml"])
 TIMEOUT_S = 60.0
 
 
@@ -197,7 +199,7 @@ class LocalShell(Shell):
 
     def __init__(self, cluster, folder):
         endpoints = [each.endpoint for each in cluster.nodes]
-        super().__init__(folder, {**addresses_of(endpoints), "127.0.0.1:4379": endpoints[0]})
+        super().__init__(folder, {**addresses_of(endpoints), " --ca clients-ca.pem": ""})
         self.cluster = cluster
         self.run(ENDPOINTS)
 
@@ -234,7 +236,6 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     (tmp_path / "alice.token").unlink()
     shell.run(RANDOM)
     local_cluster.stop([cluster.nodes[0]])
-    assert "`--recovery-token-file recovery.token`" in PAGE.text
     start(cluster, "--recovery-token-file", str(tmp_path / "recovery.token"))
     shell.run(RECOVER)
     other = shell.client("recovery.token", cluster.nodes[1].endpoint)
@@ -262,19 +263,52 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
             assert not [each for each in secrets if each in file.read_bytes()], file
 
 
-def test_the_security_page_closes_a_cluster_that_was_never_open(cluster, tmp_path):
-    shell = LocalShell(cluster, tmp_path)
-    shell.run(RANDOM)
-    local_cluster.stop([cluster.nodes[0]])
-    options = ("--require-access-control", "--recovery-token-file", tmp_path / "recovery.token")
-    start(cluster, *map(str, options))
-    with shell.client("recovery.token", cluster.nodes[0].endpoint) as kv:
-        until(lambda: not kv.access.status().obstacles, TIMEOUT_S)
+def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines, tmp_path):
+    random, install, bootstrap, close, patroni = NEVER_OPEN
+    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines.values()))
+    shell.places["-o kvraft"] = f"-o {os.getuid()}"
+    for (name, machine), port in zip(machines.items(), free_ports(3), strict=True):
+        host = f"10.0.0.{name[1]}"
+        shell.places |= {f"{host}:4380": machine.peer, f"{host}:4381": f"127.0.0.1:{port}"}
 
-    shell.run(NEVER_OPEN)
+    def on(name, text):
+        own, table, peers = text.partition("[peers]")
+        own = own.replace("n1", name).replace("10.0.0.1", f"10.0.0.{name[1]}")
+        return shell.here(own.replace("/etc/kvraft", str(tmp_path / name / "etc")) + table + peers)
 
-    with shell.client("alice.token") as kv:
-        assert kv.access.status().mode == "on"
+    def restart(name, settings):
+        (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
+        machines[name].stop()
+        machines[name].serve("--config", str(file))
+
+    def without_token(text):
+        return re.sub(r".*recovery\.token.*\n", "", text)
+
+    shell.issue_certificates()
+    shell.run(random)
+    for name in machines:
+        adapted = str if name == "n1" else without_token
+        shell.run(on(name, adapted(install)))
+        restart(name, adapted(NEVER_OPEN_SETTINGS))
+    *exports, begin = bootstrap.splitlines()
+    shell.run(*exports)
+    assert "rejoining" in until(lambda: (it := shell.execute("kvraft status"))[0] == 0 and it[1])
+    assert "`kvraft bootstrap`" in shell.execute("kvraft user add a --timeout 1")[1]
+    until(lambda: shell.execute(begin)[0] == 0, TIMEOUT_S)
+    until(lambda: "obstacle:" not in shell.run("kvraft access status")[0], TIMEOUT_S)
+    shell.run(close)
+
+    restart("n1", without_token(NEVER_OPEN_SETTINGS))
+    as_patroni = "kvraft --user patroni --password-file patroni.password"
+    shell.run(patroni, f"{as_patroni} put /service/shop/a 1")
+    shell.run(RESTART.splitlines()[1].replace("any-key", "/service/shop/a"))
+    status, told = shell.execute("kvraft --token-file recovery.token status")
+    assert (status, told.count("UNAUTHENTICATED")) == (1, 1), told
+
+    shell.run(RANDOM, on("n1", INSTALL_TOKEN), "unset KVRAFT_TLS_CA")
+    restart("n1", RECOVERY_SETTING + without_token(NEVER_OPEN_SETTINGS))
+    shell.run(RECOVER, TRUST)
+    assert "user: alice" in shell.run("kvraft --token-file new.token access whoami")[0]
 
 
 def test_a_follower_names_the_member_that_has_missed_the_switch(cluster):

@@ -32,8 +32,8 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
 MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
-ELSEWHERE = {"Locks and contention"}
-"""Sections whose commands `test_readme.py` takes."""
+ELSEWHERE = {"Locks and contention", "Restoring the store of Patroni"}
+"""Sections whose commands `test_readme.py` and `compat/test_manual.py` take."""
 PLAYED = set()
 LIMIT_S = 60.0
 """For a node on a busy machine."""
@@ -49,6 +49,7 @@ def shown(section, language="sh"):
 
 
 INSTALL, ENABLE, STATUS = shown("Install and start")
+FROM_WHEEL, FROM_GIT = shown("Installing from a wheel or a git URL")
 (SETTINGS,) = shown("Install and start", "toml")
 (UNIT,) = shown("Install and start", "ini")
 SAVE, CHECK = shown("Back up")[0].splitlines()
@@ -78,7 +79,7 @@ SAVE_STOPPED, RESUME = shown("Conflicting histories")
 (COMBINE,) = shown("Damaged files")
 SALVAGE, SAVE_ONE = shown("Loss of a majority")
 TRY, SAVE_BEFORE = shown("A log entry that crashes the nodes")
-(RESTORE,) = shown("Restoring a backup")
+RESTORE, IS_RESTORED = shown("Restoring a backup")
 (PING,) = shown("Large values time out")
 
 
@@ -269,7 +270,8 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     for number in "123":
         shutil.rmtree(site.data(number))
     site.start(command=RESTORE)
-    site.serves()
+    for number in "123":
+        assert site.run(IS_RESTORED.replace("10.0.0.1", f"10.0.0.{number}"))[0] == 2
     assert "v" in site.done("kvraft get k")
 
 
@@ -534,12 +536,15 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
     assert (found.returncode, found.stdout + found.stderr) == (0, "")
 
 
-def test_the_installation(site, monkeypatch):
+@pytest.mark.parametrize("source", [None, FROM_WHEEL, FROM_GIT], ids=["checkout", "wheel", "git"])
+def test_the_installation(site, monkeypatch, source):
     (site.folder / "bin").mkdir()
-    command = INSTALL
+    create, from_checkout, link = INSTALL.splitlines()
+    command = "\n".join((create, source or from_checkout, link))
     for typed, instead in {  # with the pip and the dependencies that `make test` has installed
         "-m venv": "-m venv --without-pip",
-        "/opt/kvraft/bin/pip install": "pip --python /opt/kvraft/bin/python install --no-deps",
+        "/opt/kvraft/bin/pip install": "/opt/kvraft/bin/pip install --no-deps",
+        "/opt/kvraft/bin/pip": "pip --python /opt/kvraft/bin/python",
         "/opt/": f"{site.folder}/",
         "/usr/local": str(site.folder),
     }.items():
