@@ -193,9 +193,9 @@ class Traffic:
         (self._unused if is_rare else self._by_request)[request] = method
         self.piped.update((kind, method) for kind, of in PIPELINE_KINDS.items() if of is request)
 
-    def refused(self, error: CallError) -> None:
-        """Count a request that was rejected before it was decoded."""
-        self._unread.ends[end_of(error)] += 1
+    def refused(self, error: CallError, count: int = 1) -> None:
+        """Count requests that were rejected before they were decoded."""
+        self._unread.ends[end_of(error)] += count
 
     def method_of(self, request: object) -> MethodStatistics:
         kind = type(request)

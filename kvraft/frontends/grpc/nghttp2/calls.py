@@ -23,7 +23,7 @@ from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
-from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Shedder
+from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Rejection, Shedder
 from kvraft.frontends.grpc.nghttp2.starter import Starter
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Rules, Stream
 from kvraft.frontends.grpc.standard import all_methods
@@ -143,10 +143,13 @@ class Router:
         fields: dict[bytes, bytes],
         caller: Client,
         arrival: Arrival,
-    ) -> None:
-        """Give a new gRPC stream its call, or end the stream with an error."""
+    ) -> Rejection | None:
+        """Give a new gRPC stream its call, or end the stream with an error.
+
+        If the call is a write and the node is overloaded, do neither, and return the error.
+        """
         if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
-            return
+            return None
         if (timeout := fields.get(b"grpc-timeout")) is not None:
             digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
             if unit and digits.isdigit() and len(digits) <= 18:
@@ -154,7 +157,7 @@ class Router:
         method = self._methods.get(fields.get(b":path", b""))
         if (is_full := self._is_full()) or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
-            return
+            return None
         if method.is_etcd:
             stream.rules, caller.may_pause = self._etcd_rules[method], True
         if not (keys := self._metadata_keys[method]).isdisjoint(fields):
@@ -162,24 +165,23 @@ class Router:
         if stream.metadata != caller.trusted:
             self._judge(stream, caller)
         if method.is_shed and self._sheds(stream, method, caller, arrival):
-            return
+            return self.shedder.reject(method)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
-            return
+            return None
         stream.call = call = _TaskCall(self, stream, method, caller)
         if method.streams_requests:
             call.start(call)
+        return None
 
     def _sheds(self, stream: Stream, method: Method, caller: Client, arrival: Arrival) -> bool:
-        """Reject a new write if the node is overloaded, and return whether it was rejected."""
+        """Return whether to reject a new write because the node is overloaded."""
         assert method.data is not None, "only single writes are shed"
         caller.writes = True
         is_late = self.shedder.is_late(arrival, stream.deadline)
         left_s = inf if stream.deadline is None else stream.deadline - self.loop.time()
         coming = len(self.starter.waiting)
-        if is_shed := is_late or method.data.gateway.rejects_write(left_s, coming):
-            self.shedder.reject(stream, method)
-        return is_shed
+        return is_late or method.data.gateway.rejects_write(left_s, coming)
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.

@@ -10,7 +10,8 @@ from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
-from kvraft.frontends.grpc.nghttp2.shedding import Arrival
+from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
+from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Rejection
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
@@ -28,6 +29,10 @@ because the scheduler gives such clients little time.
 """
 BACKLOG_PARTS: Final = 1_024
 """A connection stops reading ahead when the data of this many socket reads is waiting to be parsed.
+"""
+REJECTED_WRITES: Final = 1_024
+"""Maximum number of rejected writes that wait for the end of their request without a `Stream`. The
+limit is needed because no other limit counts these calls.
 """
 UNREAD_REPLY_BYTES: Final = 1 << 20
 """The node postpones the read calls of a connection while this many bytes of responses are unsent.
@@ -107,6 +112,8 @@ class Connection(asyncio.BufferedProtocol):
         "_probed",
         "_ready",
         "_refused",
+        "_rejected",
+        "_rejecting",
         "_router",
         "_scheduler",
         "_shedder",
@@ -114,6 +121,7 @@ class Connection(asyncio.BufferedProtocol):
         "_timers",
         "_traffic",
         "_transport",
+        "_unseen",
         "_unsent",
         "_unsent_large",
         "_unsent_replies",
@@ -154,6 +162,16 @@ class Connection(asyncio.BufferedProtocol):
         as open.
         """
         self._shedder = self._router.shedder
+        self._rejected: dict[int, Headers] = {}
+        """The responses to rejected writes, by stream ID. Each is sent when its request is
+        complete, because an earlier response would also require a reset of the stream.
+        """
+        self._rejecting: dict[bytes | None, Headers] = {}
+        """The response for each method path of which the current slice of input had a rejected
+        write. The slice's further calls of that method are rejected without being routed.
+        """
+        self._unseen = 0
+        """The number of those further calls."""
         self._backlog: list[tuple[bytes, Arrival]] = []
         """Input that waits to be parsed: the data of each socket read, with its arrival."""
         self._is_turn_due = self._is_answer_due = self._is_at_eof = False
@@ -315,6 +333,9 @@ class Connection(asyncio.BufferedProtocol):
         self._traffic += len(data)
         self._arrival = arrival
         self.engine.receive(data, self)
+        if self._rejecting:
+            self._shedder.on_rejected_unseen(self._unseen)
+            self._rejecting, self._unseen = {}, 0
         if self._refused:
             self.send()
         is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
@@ -326,17 +347,24 @@ class Connection(asyncio.BufferedProtocol):
         if self._is_refusing:
             return
         is_call = is_grpc(fields := dict(headers))
-        kind = Stream if is_call or self._http is None else HttpStream
-        self._streams[stream_id] = stream = kind(self, stream_id)
         self._last_stream_id = stream_id
         self._shedder.requests += 1
+        response = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
+        if response and len(self._rejected) < REJECTED_WRITES:
+            self._rejected[stream_id] = response
+            self._unseen += 1
+            return
+        kind = Stream if is_call or self._http is None else HttpStream
+        self._streams[stream_id] = stream = kind(self, stream_id)
         if len(self._streams) > FAIR_SHARE_STREAMS and self._router.is_at_reserve():
             self._refused.add(stream)
             stream.end(TOO_MANY_CALLS)
             return
         self._router.open_streams += 1
         if is_call:
-            self._router.route(stream, headers, fields, self._caller, self._arrival)
+            rejection = self._router.route(stream, headers, fields, self._caller, self._arrival)
+            if rejection is not None:
+                self._reject(stream, fields[b":path"], rejection)
         elif self._http is None:
             stream.end(NOT_GRPC)
         else:
@@ -347,6 +375,14 @@ class Connection(asyncio.BufferedProtocol):
                 headers, protocol, self._transport, self._scheduler, has_body=has_body
             )
 
+    def _reject(self, stream: Stream, path: bytes, rejection: Rejection) -> None:
+        """Reject a write. A stranger's call keeps its stream, which the strangers' limits count."""
+        if stream.reservation is not None or len(self._rejected) >= REJECTED_WRITES:
+            fail_when_silent(stream, rejection.status)
+        else:
+            self.on_stream_closed(stream.id)
+            self._rejected[stream.id] = self._rejecting[path] = rejection.response
+
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
             self.engine.acknowledge(stream_id, len(data))
@@ -356,6 +392,9 @@ class Connection(asyncio.BufferedProtocol):
     def on_request_end(self, stream_id: int) -> None:
         if (stream := self._streams.get(stream_id)) is not None:
             stream.receive_end()
+        elif (response := self._rejected.pop(stream_id, None)) is not None:
+            self.engine.send_headers(stream_id, response, is_last=True)
+            self.flush_soon()
 
     def on_stream_closed(self, stream_id: int) -> None:
         if (stream := self._streams.pop(stream_id, None)) is not None:
@@ -370,6 +409,8 @@ class Connection(asyncio.BufferedProtocol):
                 self._waiting_large.pop(stream, None)
             self._half_open.discard(stream)
             stream.close()
+        else:
+            self._rejected.pop(stream_id, None)
 
     def on_settings(self) -> None:
         self._is_established = True

@@ -6,17 +6,17 @@ read ahead of their parsing, and note when each part of their input arrived.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.nghttp2.engine import Headers
-from kvraft.frontends.grpc.nghttp2.stream import Stream, refusal
+from kvraft.frontends.grpc.nghttp2.stream import refusal
 from kvraft.frontends.metadata import status_for
 from kvraft.scheduler import Job, Priority
 
@@ -31,6 +31,14 @@ DENSITY_BYTES: Final = 1 << 20
 
 Arrival = tuple[float, int]
 """When some input was read, and how many writes the node had parsed by then."""
+
+
+class Rejection(NamedTuple):
+    """The error of a rejected write."""
+
+    status: Status
+    response: Headers
+    """The encoded status, which is the call's whole response."""
 
 
 class Backlogged(Protocol):
@@ -73,7 +81,7 @@ class Shedder:
         self._draining = Job(services.gateway.scheduler, Priority.CONSENSUS, self._drain)
         text = "this node receives more writes than the cluster can serve; send fewer at a time"
         self._error = CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text)
-        self._refusals: dict[Method, tuple[Status, Headers]] = {}
+        self._rejections: dict[Method, Rejection] = {}
 
     @property
     def has_room(self) -> bool:
@@ -130,14 +138,22 @@ class Shedder:
             return True
         return deadline is not None and deadline - now < now - arrived_at
 
-    def reject(self, stream: Stream, method: Method) -> None:
-        """Fail a new call with OVERLOAD when its request is complete."""
-        if method not in self._refusals:
+    def reject(self, method: Method) -> Rejection:
+        """Count a write that `is_late` has seen as rejected, and return its error."""
+        if method not in self._rejections:
             status = status_for(self._services, method, self._error)
-            self._refusals[method] = status, refusal(status)
-        self._services.traffic.refused(self._error)
-        stream.call = _Rejected(stream, *self._refusals[method])
-        self._rejected, self._is_rejecting = self._rejected + 1, True
+            self._rejections[method] = Rejection(status, refusal(status))
+        self._count_rejected(1)
+        return self._rejections[method]
+
+    def on_rejected_unseen(self, count: int) -> None:
+        """Count the writes that a connection has rejected without asking `is_late`."""
+        self.writes += count
+        self._count_rejected(count)
+
+    def _count_rejected(self, count: int) -> None:
+        self._services.traffic.refused(self._error, count)
+        self._rejected, self._is_rejecting = self._rejected + count, True
         self._draining.wake()
 
     def _drain(self) -> bool:
@@ -164,32 +180,3 @@ class Shedder:
 
     def _cheap(self) -> int:
         return self._rejected + self.keepalives
-
-
-class _Rejected:
-    """A rejected call that sends its error only once the request is complete. Sending the status
-    earlier would also require a reset of the stream.
-    """
-
-    __slots__ = ("_response", "_status", "_stream")
-
-    def __init__(self, stream: Stream, status: Status, response: Headers) -> None:
-        self._stream, self._status, self._response = stream, status, response
-
-    def on_messages(self, messages: Sequence[bytes]) -> None:
-        pass
-
-    def on_request_end(self) -> None:
-        self._stream.refuse(self._response)
-
-    def respond(self) -> None:
-        raise AssertionError("a rejected call has no response")
-
-    read_bytes = respond
-
-    def eviction_status(self, error: object) -> Status:
-        del error
-        return self._status
-
-    def close(self) -> None:
-        pass

@@ -350,14 +350,6 @@ class Stream:
             self.retained = size
             self._record()
 
-    def refuse(self, response: Headers) -> None:
-        """Like `end`, but send `response`, an error that `refusal` has already encoded. The request
-        must be complete.
-        """
-        self._link.engine.send_headers(self.id, response, is_last=True)
-        self._link.flush_soon()
-        self._stop_call()
-
     # -- Ending the call early
 
     def expires_at(self) -> float:

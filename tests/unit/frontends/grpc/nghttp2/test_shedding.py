@@ -8,7 +8,7 @@ from frontend_node import serving
 
 from kvraft.core.commands import LeaseGrant, Put
 from kvraft.etcd import kv_pb2 as etcd_pb2
-from kvraft.frontends.grpc.nghttp2 import shedding
+from kvraft.frontends.grpc.nghttp2 import connection, shedding
 from kvraft.frontends.grpc.nghttp2.shedding import Shedder
 from kvraft.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
@@ -17,6 +17,8 @@ pytestmark = pytest.mark.asyncio
 
 PUT = kv_pb2.PutRequest(key=b"k", value=bytes(200))
 STREAMS = range(1, 1_201, 2)
+FEW = range(1, 21, 2)
+ETCD_PUT = "/etcdserverpb.KV/Put"
 NO_TIME_S = 1e-6
 """With this budget, a loop iteration parses one slice of input."""
 ALWAYS_LATE = {"input_wait_ms": 0, "input_burst_ms": 0, "input_writes": 50}
@@ -50,7 +52,7 @@ async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
     async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
         served.node.retries.is_overloaded = lambda *_: True
         client = await served.connect()
-        client.send(h2.call(1, "/etcdserverpb.KV/Put", etcd_pb2.PutRequest(key=b"k")))
+        client.send(h2.call(1, ETCD_PUT, etcd_pb2.PutRequest(key=b"k")))
         reply = await client.reply(1)
         assert (reply.status, reply.fields["grpc-message"]) == (8, "etcdserver: too many requests")
         assert served.node.submitted == []
@@ -63,15 +65,49 @@ async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time(mon
         numbers = count()
 
         def is_late(*_):
-            heavy.is_resting |= (number := next(numbers)) == 100
-            return number not in range(100, 112)
+            heavy.is_resting |= (number := next(numbers)) == 3
+            return number not in range(3, 15)
 
         shedder.is_late = is_late
         client = await served.connect()
         client.send(*(h2.call(n, "KVService/Put", PUT) for n in STREAMS))
-        reply = await client.reply(STREAMS[100])
+        await client.until(lambda: any(each.messages for each in client.replies.values()))
+        assert heavy.is_resting
         heavy.is_resting = False
-        assert reply.status == 0
+
+
+async def test_the_writes_that_arrive_together_are_rejected_together_and_all_counted():
+    async with serving() as served:
+        shedder, asked = served.router.shedder, []
+        served.node.retries.is_overloaded = lambda *_: asked.append(1) or True
+        client = await served.connect()
+        put, get = etcd_pb2.PutRequest(key=b"k"), kv_pb2.GetRequest(key=b"k")
+        client.send(*(h2.call(n, ETCD_PUT, put) for n in FEW), h2.call(99, "KVService/Get", get))
+        assert {(await client.reply(stream)).status for stream in FEW} == {8}
+        assert (await client.reply(99)).status == 0
+        assert (len(asked), shedder.writes) == (1, len(FEW))
+
+        served.node.retries.is_overloaded = lambda *_: False
+        client.send(h2.call(101, ETCD_PUT, put))
+        await client.until(lambda: served.node.submitted or client.replies[101].has_ended)
+        assert served.node.submitted
+
+
+async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
+    monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
+    async with serving() as served:
+        served.node.retries.is_overloaded = lambda *_: True
+        client = await served.connect()
+        client.send(*(h2.headers(stream, ETCD_PUT) for stream in FEW))
+        assert {(await client.reply(stream)).status for stream in FEW[3:]} == {8}
+        assert not any(client.replies[stream].has_ended for stream in FEW[:3])
+
+        client.send(h2.reset(1), h2.reset(3), h2.data(5, b"", end=True))
+        reply = await client.reply(5)
+        assert (reply.status, reply.reset) == (8, None)
+        client.send(*(h2.headers(stream, ETCD_PUT) for stream in (101, 103, 105, 107)))
+        await client.reply(107)
+        assert not client.replies[105].has_ended, "the ended calls have made room"
 
 
 async def test_the_frames_of_two_streams_keep_their_messages_apart():
@@ -122,10 +158,10 @@ async def test_late_keepalives_are_answered_although_heavy_work_gets_no_time():
 
 async def test_a_burst_ends_with_half_of_a_timeout_or_with_its_time():
     async with serving() as served:
-        now, connection = 100.0, object()
+        now, client = 100.0, object()
         shedder = Shedder(served.services, lambda: now)
-        shedder.on_queued(connection, 1 << 20)
-        shedder.on_parsed(connection, 8_000, 20)
+        shedder.on_queued(client, 1 << 20)
+        shedder.on_parsed(client, 8_000, 20)
         assert not shedder.is_late((99.0, 0), deadline=100.9), "it waited for other work"
         shedder.writes = 2_000
         assert not shedder.is_late((99.8, 0), deadline=100.1)
@@ -138,8 +174,8 @@ async def test_a_burst_ends_with_half_of_a_timeout_or_with_its_time():
         assert not shedder.is_late((109.0, 0), deadline=None), "this is a new burst"
         now = 112.0
         assert not shedder.is_late((110.5, 0), deadline=None)
-        shedder.on_parsed(connection, (1 << 20) - 8_000, 2_600)
-        shedder.on_queued(connection, 1 << 20)
+        shedder.on_parsed(client, (1 << 20) - 8_000, 2_600)
+        shedder.on_queued(client, 1 << 20)
         assert not shedder.is_late((111.5, 0), deadline=None), "the node had caught up"
 
 
