@@ -18,7 +18,7 @@ down: ## stop the local cluster; its data stays in .kvraft/
 	@scripts/bootstrap.sh server,cli
 	@$(BIN)/kvraft cluster stop
 
-test: ## run the linters, the test suite, the simulator and the chaos smoke tests (about 10 minutes)
+test: ## run the linters, the test suite, the simulator and the chaos smoke tests (under 10 minutes)
 	@scripts/bootstrap.sh dev
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke

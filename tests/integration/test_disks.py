@@ -16,6 +16,8 @@ from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.storage.segment import FORMAT, MARK
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 LEAP = 1 << 32
 
 

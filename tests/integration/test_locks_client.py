@@ -35,6 +35,8 @@ from kvraft_client import (
 )
 from kvraft_client.policy.progress import Phase
 
+pytestmark = pytest.mark.slow
+
 WAITERS = 20
 TIMEOUT_S = 40
 TTL_S = 5.0
@@ -237,7 +239,6 @@ def test_elections_and_jobs(module_cluster: LocalCluster) -> None:
         assert len(runs) == 1
 
 
-@pytest.mark.slow
 def test_the_command_line(module_cluster: LocalCluster) -> None:
     there = {"KVRAFT_ENDPOINTS": module_cluster.endpoints}
     inner = f'"{sys.executable}" -m kvraft'

@@ -27,6 +27,8 @@ from kvraft.v1 import (
 )
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 40
 
 GIVEN_UP_S = 1.0
@@ -303,7 +305,6 @@ def stopped(pids: list[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-@pytest.mark.slow
 def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
     cluster: LocalCluster,
 ) -> None:

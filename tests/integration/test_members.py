@@ -13,7 +13,7 @@ from waiting import until
 
 from kvraft_client import Client, InvalidRequest, KvraftError
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
@@ -53,7 +53,6 @@ def remove(kv, machine):
     assert machine.ended() == 4
 
 
-@pytest.mark.slow
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
     """With `-s` it prints the longest gap between two writes."""
     begin_alone(machines["n1"])

@@ -11,6 +11,8 @@ from waiting import until as within
 
 from kvraft_client import Client, KvraftError
 
+pytestmark = pytest.mark.slow
+
 
 def until(condition):
     within(condition, LIMIT_S)

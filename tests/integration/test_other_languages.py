@@ -22,6 +22,8 @@ from kvraft.v1 import (
     lock_pb2_grpc,
 )
 
+pytestmark = pytest.mark.slow
+
 PAGE = (Path(__file__).resolve().parents[2] / "docs/other-languages.md").read_text()
 AGAIN = grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED
 LIMIT_S = 30.0

@@ -26,6 +26,8 @@ from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 STOP_LIMIT_S = 6.0
 STATUS_KEYS = {
     "name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision",
@@ -95,7 +97,6 @@ def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_pa
         ("LOCK/file", "failed", ""),
     ],
 )
-@pytest.mark.slow
 def test_the_advice_for_a_single_node_does_not_depend_on_its_path(tmp_path, file, fact, advice):
     data = tmp_path / "a; b --rejoin"
     (data / file).parent.mkdir(parents=True)

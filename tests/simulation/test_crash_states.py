@@ -29,6 +29,8 @@ from kvraft_chaos.simulation.crashes import (
 )
 from kvraft_chaos.simulation.disk import Crash, SimulatedDisk, SimulatedFile
 
+pytestmark = pytest.mark.slow
+
 SEED = 2
 STATES = 8_000
 """Crash states that are reopened, of the log, of snapshots and of the identity each."""
@@ -83,7 +85,6 @@ def test_a_disk_that_fills_up_loses_nothing(subject):
         promised.check(disk)
 
 
-@pytest.mark.slow
 def test_the_same_seed_explores_the_same_states():
     counts = []
     for _ in range(2):
@@ -285,7 +286,6 @@ SEEDED_BUGS = {
 
 
 @pytest.mark.parametrize("bug", SEEDED_BUGS)
-@pytest.mark.slow
 def test_the_enumeration_detects_each_seeded_bug(bug, monkeypatch):
     subject, seed_bug = SEEDED_BUGS[bug]
     seed_bug(monkeypatch)

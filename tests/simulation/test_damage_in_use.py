@@ -17,6 +17,8 @@ from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.world import World
 from tests.support.engines import status, stopped, tell
 
+pytestmark = pytest.mark.slow
+
 WAL = f"{DATA}/wal"
 SNAPSHOTS = f"{DATA}/snapshots"
 PAUSE_S = Timing().repair_pause_ms / 1000
@@ -321,7 +323,6 @@ def test_old_segments_stay_until_what_is_copied_from_them_is_durable(scrubbed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.slow
 def test_a_run_with_damage_heals_files_and_sets_a_disk_aside():
     run = run_seed(SEED, workload=DAMAGE)
 

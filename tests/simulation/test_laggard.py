@@ -16,6 +16,8 @@ from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.node import DATA, ENTRY_BYTES, Settings
 from kvraft_chaos.simulation.world import World
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 WRITES_PER_S = 100
 BATCH = 20
@@ -163,7 +165,6 @@ def come_back(cluster, link, copies):
     return cluster.world.until(cluster.is_back, copies * copy_s) / copy_s
 
 
-@pytest.mark.slow
 def test_a_node_is_back_within_three_copies_while_writes_go_on():
     with cluster_of(10) as cluster:
         begun = cluster.world.now
@@ -179,7 +180,6 @@ def test_so_is_a_node_with_an_empty_disk(cluster):
     assert cluster.status("C").counters["snapshots_installed"] == 1
 
 
-@pytest.mark.slow
 def test_without_room_for_the_log_it_goes_from_one_snapshot_to_the_next(cluster):
     disk = cluster.world["A"].disk
     disk.capacity_bytes = 2 * ReplicaLimits().free_disk_bytes
@@ -188,7 +188,6 @@ def test_without_room_for_the_log_it_goes_from_one_snapshot_to_the_next(cluster)
     assert cluster.status("C").counters["snapshots_installed"] > 1
 
 
-@pytest.mark.slow
 def test_writers_are_slowed_to_half_for_a_link_that_is_slower_than_they(cluster):
     cluster.link("C", 0.9)
     cluster.age_snapshot()
@@ -220,7 +219,6 @@ def test_renewals_and_deletes_do_not_wait_with_the_writes(cluster):
     assert "writes are slowed" in cluster.warnings()
 
 
-@pytest.mark.slow
 def test_a_node_that_cannot_get_nearer_slows_nobody_and_holds_nothing_for_long(cluster):
     cluster.link("C", 0.3)
     cluster.age_snapshot()
@@ -234,7 +232,6 @@ def test_a_node_that_cannot_get_nearer_slows_nobody_and_holds_nothing_for_long(c
 
 
 @pytest.mark.parametrize("fate", ["crash", "pause"])
-@pytest.mark.slow
 def test_a_node_that_dies_on_its_way_holds_nothing_for_long(cluster, fate):
     world = cluster.world
     cluster.link("C", 2)
@@ -253,7 +250,6 @@ def test_a_node_that_dies_on_its_way_holds_nothing_for_long(cluster, fate):
     world.until(lambda: kept not in cluster.segments(), 0.1)
 
 
-@pytest.mark.slow
 def test_the_log_waits_for_a_node_that_restarts_to_load_its_snapshot(cluster):
     world = cluster.world
     cluster.link("C", 2)

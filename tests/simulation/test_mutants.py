@@ -16,6 +16,7 @@ def test_every_guard_is_turned_off_by_a_mutant():
     assert off == set(Switches.__dataclass_fields__)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_schedule_of_a_mutant_detects_it(name):
     mutant = MUTANTS[name]
