@@ -136,7 +136,7 @@ class Router:
         streams = max(self.open_streams - self._strangers.calls.used, 0)
         return {"grpc_calls": (streams, self._unreserved_streams)}
 
-    def route(  # noqa: C901 - the hot path, where a further call would cost time
+    def route(
         self,
         stream: Stream,
         headers: Headers,
@@ -150,10 +150,8 @@ class Router:
         """
         if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
             return None
-        if (timeout := fields.get(b"grpc-timeout")) is not None:
-            digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
-            if unit and digits.isdigit() and len(digits) <= 18:
-                stream.deadline = arrival[0] + int(digits) * unit
+        if (timeout_s := timeout_of(fields)) < inf:
+            stream.deadline = arrival[0] + timeout_s
         method = self._methods.get(fields.get(b":path", b""))
         if (is_full := self._is_full()) or method is None:
             fail_when_silent(stream, TOO_MANY_CALLS if is_full else METHOD_NOT_FOUND)
@@ -236,6 +234,15 @@ def _keep_metadata(stream: Stream, headers: Headers, keys: set[bytes]) -> None:
     stream.metadata = kept = [(k.decode(), v.decode("latin-1")) for k, v in headers if k in keys]
     if (size := sum(len(value) + 200 for _, value in kept)) > STREAM_BYTES:
         stream.retain(size)
+
+
+def timeout_of(fields: dict[bytes, bytes]) -> float:
+    """Return a call's timeout in seconds, which is infinite if the header is absent or invalid."""
+    if (timeout := fields.get(b"grpc-timeout")) is not None:
+        digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])
+        if unit and digits.isdigit() and len(digits) <= 18:
+            return int(digits) * unit
+    return inf
 
 
 def is_grpc(fields: dict[bytes, bytes]) -> bool:

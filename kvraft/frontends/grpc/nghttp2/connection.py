@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from kvraft import platforms
-from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
+from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc, timeout_of
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
@@ -166,9 +166,10 @@ class Connection(asyncio.BufferedProtocol):
         """The responses to rejected writes, by stream ID. Each is sent when its request is
         complete, because an earlier response would also require a reset of the stream.
         """
-        self._rejecting: dict[bytes | None, Headers] = {}
-        """The response for each method path of which the current slice of input had a rejected
-        write. The slice's further calls of that method are rejected without being routed.
+        self._rejecting: dict[bytes | None, tuple[float, Headers]] = {}
+        """By method path, the timeout and the response of the last write that the router rejected
+        in the current slice of input. The router would also reject the slice's further calls of
+        that method with at most that timeout, so they are rejected without being routed.
         """
         self._unseen = 0
         """The number of those further calls."""
@@ -349,9 +350,9 @@ class Connection(asyncio.BufferedProtocol):
         is_call = is_grpc(fields := dict(headers))
         self._last_stream_id = stream_id
         self._shedder.requests += 1
-        response = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
-        if response and len(self._rejected) < REJECTED_WRITES:
-            self._rejected[stream_id] = response
+        like = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
+        if like and timeout_of(fields) <= like[0] and len(self._rejected) < REJECTED_WRITES:
+            self._rejected[stream_id] = like[1]
             self._unseen += 1
             return
         kind = Stream if is_call or self._http is None else HttpStream
@@ -364,7 +365,7 @@ class Connection(asyncio.BufferedProtocol):
         if is_call:
             rejection = self._router.route(stream, headers, fields, self._caller, self._arrival)
             if rejection is not None:
-                self._reject(stream, fields[b":path"], rejection)
+                self._reject(stream, fields, rejection)
         elif self._http is None:
             stream.end(NOT_GRPC)
         else:
@@ -375,13 +376,17 @@ class Connection(asyncio.BufferedProtocol):
                 headers, protocol, self._transport, self._scheduler, has_body=has_body
             )
 
-    def _reject(self, stream: Stream, path: bytes, rejection: Rejection) -> None:
-        """Reject a write. A stranger's call keeps its stream, which the strangers' limits count."""
-        if stream.reservation is not None or len(self._rejected) >= REJECTED_WRITES:
+    def _reject(self, stream: Stream, fields: dict[bytes, bytes], rejection: Rejection) -> None:
+        """Reject a routed write. The call keeps its `Stream` if the limits on strangers or on
+        unread responses must count it.
+        """
+        is_counted = stream.reservation is not None or self._is_full
+        if is_counted or len(self._rejected) >= REJECTED_WRITES:
             fail_when_silent(stream, rejection.status)
         else:
             self.on_stream_closed(stream.id)
-            self._rejected[stream.id] = self._rejecting[path] = rejection.response
+            self._rejected[stream.id] = rejection.response
+            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection.response
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:

@@ -93,6 +93,21 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
         assert served.node.submitted
 
 
+async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
+    async with serving() as served:
+        served.node.retries.is_overloaded = lambda left_s, *_: left_s < 60
+        client = await served.connect()
+        put = etcd_pb2.PutRequest(key=b"k")
+        client.send(
+            h2.call(1, ETCD_PUT, put, **{"grpc-timeout": "50S"}),
+            h2.call(3, ETCD_PUT, put, **{"grpc-timeout": "2M"}),
+            h2.call(5, ETCD_PUT, put),
+            h2.call(7, ETCD_PUT, put, **{"grpc-timeout": "40S"}),
+        )
+        statuses = [(await client.reply(stream)).status for stream in (1, 3, 5, 7)]
+        assert [each == 8 for each in statuses] == [True, False, False, True]
+
+
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
     monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
     async with serving() as served:
