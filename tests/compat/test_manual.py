@@ -83,8 +83,17 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
     shell.run(certificate.partition("\n")[2].replace("reports", "kube-apiserver"))
     as_api_server = "ETCDCTL_USER= ETCDCTL_PASSWORD= etcdctl"
     as_api_server += " --cert kube-apiserver.pem --key kube-apiserver.key"
-    shell.run(f"{as_api_server} put /registry/a b", f"{as_api_server} compaction 2")
-    assert "permission denied" in shell.execute(f"{as_api_server} get greeting")[1]
+
+    def assert_api_server_has_its_rights(revision):
+        shell.run(f"{as_api_server} put /registry/a b", f"{as_api_server} put compact_rev_key 1")
+        shell.run(f"{as_api_server} compaction {revision}")
+        assert "permission denied" in shell.execute(f"{as_api_server} get greeting")[1]
+
+    assert_api_server_has_its_rights(2)
+    shell.run("etcdctl user delete kube-apiserver", "etcdctl role delete registry")
+    *_, same_user_with_kvraft = SECURITY.take("A cluster that is never open")
+    shell.run("rm kube-apiserver.*", same_user_with_kvraft)
+    assert_api_server_has_its_rights(3)
 
     shell.run(BACKUP)
     node.data = tmp_path / "restored"

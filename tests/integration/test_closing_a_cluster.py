@@ -1,8 +1,10 @@
 """Three real nodes: from open to closed under traffic, and docs/security.md as it is shown."""
 
+import itertools
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -45,12 +47,15 @@ DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (NODES,) = PAGE.take("Compose and Kubernetes")
 NEVER_OPEN = PAGE.take("A cluster that is never open")
 (NEVER_OPEN_SETTINGS,) = PAGE.take("A cluster that is never open", ["toml"])
+TO_RESTORED, CLOSE_RESTORED = PAGE.take("Restoring the backup of an open cluster")
 ROTATE = PAGE.take("Expiry and rotation")
 (DISABLE,) = PAGE.take("Revocation")
 (LEASES,) = PAGE.take("Leases")
 (QUOTAS,) = PAGE.take("Quotas")
 RANDOM, INSTALL_TOKEN, RECOVER = PAGE.take("Recovery")
 (RECOVERY_SETTING,) = PAGE.take("Recovery", ["toml"])
+WITH_CERTIFICATE = re.search(r"add `(--cert .*?)`", PAGE.text)[1]
+CA, WITHOUT_TLS = re.search(r"replace `(--ca .*?)` with `(.*?)`", PAGE.text).groups()
 TIMEOUT_S = 60.0
 
 
@@ -199,7 +204,7 @@ class LocalShell(Shell):
 
     def __init__(self, cluster, folder):
         endpoints = [each.endpoint for each in cluster.nodes]
-        super().__init__(folder, {**addresses_of(endpoints), " --ca clients-ca.pem": ""})
+        super().__init__(folder, {**addresses_of(endpoints), CA: WITHOUT_TLS})
         self.cluster = cluster
         self.run(ENDPOINTS)
 
@@ -234,9 +239,10 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     assert f"{lease_id} " in shell.run(DISABLE, LEASES)[1]
 
     (tmp_path / "alice.token").unlink()
-    shell.run(RANDOM)
+    shell.places |= {"-o kvraft": f"-o {os.getuid()}", "/etc/kvraft": tmp_path / "etc"}
+    shell.run(RANDOM, INSTALL_TOKEN)  # no TLS procedure has created the directory
     local_cluster.stop([cluster.nodes[0]])
-    start(cluster, "--recovery-token-file", str(tmp_path / "recovery.token"))
+    start(cluster, "--recovery-token-file", str(tmp_path / "etc/recovery.token"))
     shell.run(RECOVER)
     other = shell.client("recovery.token", cluster.nodes[1].endpoint)
     with other, pytest.raises(Unauthenticated):
@@ -264,7 +270,7 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
 
 
 def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines, tmp_path):
-    random, install, bootstrap, close, patroni = NEVER_OPEN
+    random, install, bootstrap, close, patroni, kubernetes = NEVER_OPEN
     shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines.values()))
     shell.places["-o kvraft"] = f"-o {os.getuid()}"
     for (name, machine), port in zip(machines.items(), free_ports(3), strict=True):
@@ -276,13 +282,17 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
         own = own.replace("n1", name).replace("10.0.0.1", f"10.0.0.{name[1]}")
         return shell.here(own.replace("/etc/kvraft", str(tmp_path / name / "etc")) + table + peers)
 
-    def restart(name, settings):
+    def restart(name, settings, *options):
         (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
         machines[name].stop()
-        machines[name].serve("--config", str(file))
+        machines[name].serve("--config", str(file), *options)
 
     def without_token(text):
         return re.sub(r".*recovery\.token.*\n", "", text)
+
+    def has_no_obstacle(command):
+        status, printed = shell.execute(command)
+        return status == 0 and "obstacle:" not in printed
 
     shell.issue_certificates()
     shell.run(random)
@@ -293,22 +303,51 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
     *exports, begin = bootstrap.splitlines()
     shell.run(*exports)
     assert "rejoining" in until(lambda: (it := shell.execute("kvraft status"))[0] == 0 and it[1])
-    assert "`kvraft bootstrap`" in shell.execute("kvraft user add a --timeout 1")[1]
+    # The client retries NO_QUORUM until its timeout, which must outlast a slow TLS handshake.
+    attempts = (f"kvraft user add a --timeout {seconds}" for seconds in itertools.count(1))
+    until(lambda: "needs `kvraft bootstrap`" in shell.execute(next(attempts))[1], TIMEOUT_S)
     until(lambda: shell.execute(begin)[0] == 0, TIMEOUT_S)
-    until(lambda: "obstacle:" not in shell.run("kvraft access status")[0], TIMEOUT_S)
-    shell.run(close)
+    until(lambda: has_no_obstacle("kvraft access status"), TIMEOUT_S)
+    switch = "$ kvraft access on"
+    shell.run(close.replace(switch, f"$ kvraft snapshot save open.backup\n{switch}"))
 
     restart("n1", without_token(NEVER_OPEN_SETTINGS))
     as_patroni = "kvraft --user patroni --password-file patroni.password"
     shell.run(patroni, f"{as_patroni} put /service/shop/a 1")
     shell.run(RESTART.splitlines()[1].replace("any-key", "/service/shop/a"))
+    as_api_server = "env -u KVRAFT_TOKEN_FILE kvraft --cert kube-apiserver.pem"
+    shell.run(kubernetes, f"{as_api_server} --key kube-apiserver.key put /registry/a 1")
     status, told = shell.execute("kvraft --token-file recovery.token status")
     assert (status, told.count("UNAUTHENTICATED")) == (1, 1), told
 
+    (directory := tmp_path / "n1/etc").chmod(0o750)
     shell.run(RANDOM, on("n1", INSTALL_TOKEN), "unset KVRAFT_TLS_CA")
+    assert directory.stat().st_mode & 0o777 == 0o750
     restart("n1", RECOVERY_SETTING + without_token(NEVER_OPEN_SETTINGS))
     shell.run(RECOVER, TRUST)
     assert "user: alice" in shell.run("kvraft --token-file new.token access whoami")[0]
+
+    needs_certificates = re.sub(r"client_tls_auth.*\n", "", without_token(NEVER_OPEN_SETTINGS))
+    restart("n1", RECOVERY_SETTING + needs_certificates)
+    certificate = WITH_CERTIFICATE.replace("alice", "kube-apiserver")  # not an administrator
+    shell.run("rm new.token", RECOVER.replace(CA, f"{CA} {certificate}"))
+
+    for machine in machines.values():
+        machine.stop()
+        shutil.rmtree(machine.data)
+    for name in machines:
+        settings = (RECOVERY_SETTING if name == "n1" else "") + without_token(NEVER_OPEN_SETTINGS)
+        restart(name, settings, "--restore", str(tmp_path / "open.backup"))
+    *exports, check = TO_RESTORED.splitlines()
+    shell.run(*exports)
+    until(lambda: has_no_obstacle(check), TIMEOUT_S)
+    assert "only its recovery token" in shell.execute("kvraft --token-file alice.token get a")[1]
+    shell.run(CLOSE_RESTORED)
+    restart("n1", without_token(NEVER_OPEN_SETTINGS))
+    _, is_restored = Page("recovery.md").take("Restoring a backup")
+    for name in machines:
+        assert shell.execute(on(name, is_restored).strip())[0] == 2
+    assert shell.execute("kvraft --token-file recovery.token status")[0] == 1
 
 
 def test_a_follower_names_the_member_that_has_missed_the_switch(cluster):

@@ -539,6 +539,8 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
 @pytest.mark.parametrize("source", [None, FROM_WHEEL, FROM_GIT], ids=["checkout", "wheel", "git"])
 def test_the_installation(site, monkeypatch, source):
     (site.folder / "bin").mkdir()
+    (site.folder / "dist").mkdir()
+    (site.folder / "dist/kvraft-0.4.0-py3-none-any.whl").touch()  # left by an earlier build
     create, from_checkout, link = INSTALL.splitlines()
     command = "\n".join((create, source or from_checkout, link))
     for typed, instead in {  # with the pip and the dependencies that `make test` has installed
