@@ -95,17 +95,11 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
 
 async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
     async with serving() as served:
-        served.node.retries.is_overloaded = lambda left_s, *_: left_s < 60
+        served.node.retries.is_overloaded = lambda left_s, *_: left_s < 5
         client = await served.connect()
-        put = etcd_pb2.PutRequest(key=b"k")
-        client.send(
-            h2.call(1, ETCD_PUT, put, **{"grpc-timeout": "50S"}),
-            h2.call(3, ETCD_PUT, put, **{"grpc-timeout": "2M"}),
-            h2.call(5, ETCD_PUT, put),
-            h2.call(7, ETCD_PUT, put, **{"grpc-timeout": "40S"}),
-        )
-        statuses = [(await client.reply(stream)).status for stream in (1, 3, 5, 7)]
-        assert [each == 8 for each in statuses] == [True, False, False, True]
+        put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "5S", 3: "1M", 5: "4S"}
+        client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))
+        assert [(await client.reply(stream)).status for stream in timeouts] == [8, 0, 8]
 
 
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
