@@ -8,7 +8,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from benchmarks.at_scale import leases, overload, watches
@@ -26,13 +25,11 @@ class Load(NamedTuple):
     measure: Callable[..., list[Figure]]
     options: tuple[str, ...]
     """The command-line options that `measure` takes as keyword arguments."""
-    is_concurrent: bool = False
-    """Whether the stores run at the same time, because the load measures no rate or duration."""
 
 
 LOADS = {
     "watches": Load(watches.run, ("count",)),
-    "leases": Load(leases.through_kills, ("count", "seconds"), is_concurrent=True),
+    "leases": Load(leases.through_kills, ("count", "seconds")),
     "busy": Load(leases.on_busy_machine, ("count", "seconds")),
     "overload": Load(overload.run, ("seconds",)),
 }
@@ -93,9 +90,7 @@ def _compare(name: str, stores: Mapping[str, Starter], sizes: Mapping[str, int])
             return []
 
     build(LOAD_SOURCES)
-    with ThreadPoolExecutor(len(stores) if load.is_concurrent else 1) as pool:
-        measured = zip(stores, pool.map(measure, stores), strict=True)
-        results = {store_name: figures for store_name, figures in measured if figures}
+    results = {store_name: figures for store_name in stores if (figures := measure(store_name))}
     show(name, results)
     return failures + faults_in(results)
 
