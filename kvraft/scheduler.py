@@ -189,7 +189,7 @@ class Scheduler:
         self._is_stopped = True
 
     def has_time(self) -> bool:
-        """Return whether a client's new work may `run` as LIGHT at once, without queueing."""
+        """Return whether this iteration's time budget lets a client's new work run at once."""
         return self._light.left_s > 0 and not self._light.tasks
 
     def run(self, priority: Priority, work: Callable[..., T], *args: Any, **named: Any) -> T:

@@ -147,11 +147,11 @@ class Owner(NamedTuple):
 
 
 class AuditRecord(NamedTuple):
-    """The audit record of a denied command, or of an `AccessCommand`, in the last applied entry.
+    """An audit record from the last applied entry, for a denied command or an `AccessCommand`.
 
     Every node produces the same records, also when it replays its log. A retry that gets a stored
     result produces no record. An `AccessCommand` that is denied, but runs because the mode is
-    DRY_RUN, produces two records.
+    DRY_RUN, produces one record for the denial and one for the change.
     """
 
     position: int

@@ -55,7 +55,7 @@ class Cluster:
         self.former_members: set[str] = set()
         """The names that have been removed from the cluster at any time."""
         self.erased: set[SimulatedNode] = set()
-        """The old machines that have an empty disk, which the cluster has not recorded."""
+        """The machines whose disk was erased, while the cluster still lists their former disk."""
         self.dead: set[str] = set()
         """The members whose machines have failed, and stay off while they are being replaced."""
         self._listed_index = 0

@@ -382,8 +382,8 @@ class ClusterService:
         answer = await self.calls.submit(context, SetLimits(limits))
         response = cluster_pb2.SetLimitsResponse()
         result = self.calls.result_of(response.header, answer, LimitsResult)
-        # The leader's reply to a follower omits limits added after kvraft 0.1, so take their values
-        # from the request.
+        # If this node forwarded the command, the result has the encoding of kvraft 0.1, which lacks
+        # the limits added since. Take their values from the client's request.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         response.limits.extend(self._shown(replace(result.limits, **newer)))
         return response

@@ -37,7 +37,7 @@ class Access:
     metadata: Sequence[tuple[str, str]] = field(default=(), repr=False)
     token: str | None = field(default=None, repr=False)
     renew_token: Callable[[], str | None] | None = None
-    """Returns the token to use after `token` was refused, for example at the end of a login."""
+    """Returns the token to use after `token` was refused, for example because it expired."""
 
 
 def kvraft_access(settings: Settings) -> Access:
