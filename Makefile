@@ -110,7 +110,7 @@ bench: ## run the benchmarks, comparing with other stores if installed; PART="ca
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks $(PART)
 
-scale: ## run production-size loads beside etcd (about 2.5 hours); PART="watches leases" selects parts
+scale: ## run production-size loads beside etcd (about 3 hours); PART="watches leases" selects parts
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks.at_scale $(PART)
 
