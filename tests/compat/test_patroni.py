@@ -86,6 +86,11 @@ class Member:
             os.kill(abs(int(pid_file.read_text().split()[0])), signal.SIGQUIT)
             until(lambda: not pid_file.exists())
 
+    def would_start_paused(self):
+        """Return whether the saved configuration, which applies in an empty store, has a pause."""
+        saved = self._folder / self.name / "patroni.dynamic.json"
+        return bool(json.loads(saved.read_text()).get("pause"))
+
     def log(self):
         return self._folder.joinpath(f"{self.name}.log").read_text(errors="replace")
 
@@ -200,6 +205,7 @@ def change_the_password(shell, members):
 
 def start_again_without_keys(shell, primary, replica):
     """Follow docs/recovery.md, in a store whose leader key names a former primary."""
+    until(lambda: not primary.would_start_paused(), LIMIT_S)
     for member in (replica, primary):
         member.process.terminate()
         member.process.wait(LIMIT_S)
