@@ -121,7 +121,7 @@ class Connection(asyncio.BufferedProtocol):
         "_timers",
         "_traffic",
         "_transport",
-        "_unseen",
+        "_unrouted",
         "_unsent",
         "_unsent_large",
         "_unsent_replies",
@@ -171,8 +171,8 @@ class Connection(asyncio.BufferedProtocol):
         in the current slice of input. The router would also reject the slice's further calls of
         that method with at most that timeout, so they are rejected without being routed.
         """
-        self._unseen = 0
-        """The number of those further calls."""
+        self._unrouted = 0
+        """The number of writes in the current slice that were rejected without being routed."""
         self._backlog: list[tuple[bytes, Arrival]] = []
         """Input that waits to be parsed: the data of each socket read, with its arrival."""
         self._is_turn_due = self._is_answer_due = self._is_at_eof = False
@@ -335,8 +335,8 @@ class Connection(asyncio.BufferedProtocol):
         self._arrival = arrival
         self.engine.receive(data, self)
         if self._rejecting:
-            self._shedder.on_rejected_unseen(self._unseen)
-            self._rejecting, self._unseen = {}, 0
+            self._shedder.on_rejected_unrouted(self._unrouted)
+            self._rejecting, self._unrouted = {}, 0
         if self._refused:
             self.send()
         is_quiet = self._is_lingering and self._traffic < QUIET_BYTES and not self._blocked
@@ -350,10 +350,10 @@ class Connection(asyncio.BufferedProtocol):
         is_call = is_grpc(fields := dict(headers))
         self._last_stream_id = stream_id
         self._shedder.requests += 1
-        like = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
-        if like and timeout_of(fields) <= like[0] and len(self._rejected) < REJECTED_WRITES:
-            self._rejected[stream_id] = like[1]
-            self._unseen += 1
+        earlier = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
+        if earlier and timeout_of(fields) <= earlier[0] and len(self._rejected) < REJECTED_WRITES:
+            self._rejected[stream_id] = earlier[1]
+            self._unrouted += 1
             return
         kind = Stream if is_call or self._http is None else HttpStream
         self._streams[stream_id] = stream = kind(self, stream_id)

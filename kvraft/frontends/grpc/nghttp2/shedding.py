@@ -139,15 +139,15 @@ class Shedder:
         return deadline is not None and deadline - now < now - arrived_at
 
     def reject(self, method: Method) -> Rejection:
-        """Count a write that `is_late` has seen as rejected, and return its error."""
+        """Count the rejection of a routed write, and return its error."""
         if method not in self._rejections:
             status = status_for(self._services, method, self._error)
             self._rejections[method] = Rejection(status, refusal(status))
         self._count_rejected(1)
         return self._rejections[method]
 
-    def on_rejected_unseen(self, count: int) -> None:
-        """Count the writes that a connection has rejected without asking `is_late`."""
+    def on_rejected_unrouted(self, count: int) -> None:
+        """Count the writes that a connection has rejected without routing them."""
         self.writes += count
         self._count_rejected(count)
 
