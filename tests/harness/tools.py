@@ -1,0 +1,212 @@
+"""Installs the outside programs that tests and benchmarks run, each on its first use.
+
+`python -m tests.harness.tools` installs those of CI ahead of time, and may run beside the tests.
+The programs stay in $KVRAFT_TEST_TOOLS, or else in .tools/, until their recipes or sources change.
+"""
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+from functools import cache
+from hashlib import sha256
+from pathlib import Path
+from unittest import SkipTest
+
+TESTS = Path(__file__).resolve().parents[1]
+TOOLS = Path(os.environ.get("KVRAFT_TEST_TOOLS") or TESTS.parent / ".tools").resolve()
+JVM_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+"""Short runs take the least processor time with these options."""
+BUILD_VARIABLES = {"CGO_ENABLED": "0", "GOGC": "400", "MAVEN_OPTS": " ".join(JVM_OPTIONS)}
+GO_BUILD = ("go", "build", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s")
+UNOPTIMIZED = [
+    f"-gcflags={host}/...=-N -l -dwarf=false" for host in ("github.com", "google.golang.org")
+]
+"""Libraries compile faster with these flags. etcd is optimized, because benchmarks measure it."""
+MAVEN = ("mvn", "-B", "-q", "dependency:copy-dependencies", "-DoutputDirectory=jars")
+PIP = ("-m", "pip", "install", "-q")
+GRPC_CLIENTS = (
+    *("grpcio-oldest", "grpcio-newest", "grpc-go", "grpc-js"),
+    *("grpc-java-netty", "grpc-java-okhttp"),
+)
+OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
+
+
+def require(program: str) -> Path:
+    """Return a program of the system; skip the test if the program is missing."""
+    if found := shutil.which(program) or shutil.which(program, path="/usr/sbin:/usr/local/sbin"):
+        return Path(found).absolute()
+    raise SkipTest(f"{program} is not installed")
+
+
+@cache
+def _installed(name: str, *commands: tuple[str, ...], sources: tuple[str, ...] = ()) -> Path:
+    """Return a directory with copies of `sources`, in which the commands have run.
+
+    `sources` are glob patterns below tests/.
+    """
+    folder = TOOLS / name
+    files = sorted(each for pattern in sources for each in TESTS.glob(pattern) if each.is_file())
+    recipe = sha256(repr((commands, [each.read_bytes() for each in files])).encode())
+    stamp = folder / f".installed-{recipe.hexdigest()}"
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with (TOOLS / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not stamp.exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            for file in files:
+                shutil.copy(file, folder)
+            for program, *words in commands:
+                options = {"cwd": folder, "env": BUILD_VARIABLES | os.environ}
+                subprocess.run([require(program), *words], check=True, **options)
+            stamp.touch()
+    return folder
+
+
+def _go(name: str, sources: tuple[str, ...], *arguments: str) -> Path:
+    return _installed(name, (*GO_BUILD, "-o", name, *arguments), sources=sources) / name
+
+
+def _conda_forge(name: str, package: str) -> Path:
+    prefix = TOOLS / name / "prefix"
+    _installed(
+        name, ("micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", package)
+    )
+    return prefix / "bin"
+
+
+def _etcd_program(name: str, module: str) -> Path:
+    """Return the program in a variable such as $ETCD, or else the version in compat/go.mod."""
+    if chosen := os.environ.get(name.upper()):
+        assert shutil.which(chosen), f"${name.upper()} is {chosen}, which is not an executable file"
+        return require(chosen)
+    return _go(name, ("compat/go.*",), f"go.etcd.io/etcd/{module}/v3")
+
+
+def etcd() -> Path:
+    return _etcd_program("etcd", "server")
+
+
+def etcdctl() -> Path:
+    return _etcd_program("etcdctl", "etcdctl")
+
+
+def etcdutl() -> Path:
+    return _etcd_program("etcdutl", "etcdutl")
+
+
+def etcd_client(name: str) -> Path:
+    """Return the Go program in a directory of tests/compat, such as `failover`."""
+    return _go(name, ("compat/go.*", f"compat/{name}/*.go"))
+
+
+def old_etcd_client(release: str) -> Path:
+    return _go(f"etcd-client-{release}", (f"compat/old_clients/{release}/*",), *UNOPTIMIZED)
+
+
+def grpcurl() -> Path:
+    package = "github.com/fullstorydev/grpcurl/cmd/grpcurl"
+    return _go("grpcurl", ("interop/go/go.*",), *UNOPTIMIZED, package)
+
+
+def kubernetes(release: str = "1.34") -> Path:
+    """Return the directory with kube-apiserver, kube-controller-manager and kubeadm."""
+    return _conda_forge(f"kubernetes-{release}", f"kubernetes-server={release}")
+
+
+def old_coredns() -> Path:
+    """Return a CoreDNS that was built with a prerelease of etcd's Go client 3.5.0."""
+    return _conda_forge("coredns", "coredns=1.8.4") / "coredns"
+
+
+def caddy() -> Path:
+    return _conda_forge("caddy", "caddy=2") / "caddy"
+
+
+def patroni() -> Path:
+    """Return the directory with Patroni, and with a Python that has etcd's client libraries.
+
+    The environment is separate because aetcd registers the same protobuf names as kvraft. It uses
+    the system's interpreter, which every user may run: Patroni does not run as root.
+    """
+    system, programs = shutil.which("python3", path=os.defpath), TOOLS / "patroni/bin"
+    packages = "patroni[etcd3]==4.1.5", "psycopg2-binary", "etcd3gw==2.8.0", "aetcd==1.0.0"
+    create = system or sys.executable, "-m", "venv", "."
+    _installed("patroni", create, (str(programs / "python"), *PIP, *packages))
+    return programs
+
+
+def _java(name: str, folder: str, main: str, *maven_options: str) -> list[str | Path]:
+    javac = "javac", *(f"-J{each}" for each in JVM_OPTIONS), "-cp", "jars/*", f"{main}.java"
+    sources = f"{folder}/pom.xml", f"{folder}/{main}.java"
+    built = _installed(name, (*MAVEN, *maven_options), javac, sources=sources)
+    return [require("java"), *JVM_OPTIONS, "-cp", f"{built}:{built}/jars/*", main]
+
+
+def etcd_library(name: str) -> list[str | Path]:
+    """Return the command that runs a program of tests/compat/libraries."""
+    match name:
+        case "etcd3":
+            install = (
+                "npm",
+                "install",
+                "--ignore-scripts",
+                "--no-audit",
+                "--prefix=.",
+                "etcd3@1.1.2",
+            )
+            folder = _installed(name, install, sources=("compat/libraries/*.js",))
+            return [require("node"), folder / "with_etcd3.js"]
+        case "jetcd":
+            return _java(name, "compat/libraries", "WithJetcd")
+    return [patroni() / "python", TESTS / f"compat/libraries/with_{name}.py"]
+
+
+def grpc_client(name: str) -> list[str | Path]:
+    """Return the command that runs one of GRPC_CLIENTS, whose sources are in tests/interop."""
+    match name:
+        case "grpc-go":
+            return [_go(name, ("interop/go/*",), *UNOPTIMIZED)]
+        case "grpc-js":
+            install = "npm", "ci", "--ignore-scripts", "--no-audit"
+            folder = _installed(name, install, sources=("interop/node/*",))
+            return [require("node"), folder / "main.js"]
+        case "grpc-java-netty" | "grpc-java-okhttp":
+            return _java(name, "interop/java", "Main", "-P", name.removeprefix("grpc-java-"))
+    project = tomllib.loads((TESTS.parent / "pyproject.toml").read_text())["project"]
+    (allowed,) = (each for each in project["dependencies"] if each.startswith("grpcio>="))
+    wanted = allowed.replace(">=", "==") if name == "grpcio-oldest" else allowed
+    install = sys.executable, *PIP, "--no-compile", "--target=.", wanted
+    folder = _installed(name, install, sources=("interop/python/*",))
+    # An idle channel reads its socket only at this interval. With the default of 5 s, a busy
+    # machine can delay the answer to the node's ping until the node closes the connection.
+    polling = "GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS=200"
+    return ["env", polling, sys.executable, "-S", folder / "main.py"]  # -S hides our own grpcio
+
+
+def main() -> int:
+    """Install every tool that can be installed, and return 1 if any cannot."""
+    status = 0
+    for install, *arguments in (
+        *zip((etcd, etcdctl, etcdutl, patroni, kubernetes, old_coredns, caddy, grpcurl)),
+        *((etcd_client, name) for name in ("failover", "logins")),
+        *((etcd_library, name) for name in ("etcd3", "jetcd")),
+        *((old_etcd_client, release) for release in OLD_ETCD_CLIENTS),
+        *((grpc_client, name) for name in GRPC_CLIENTS),
+    ):
+        began = time.monotonic()
+        try:
+            install(*arguments)
+            result = f"({time.monotonic() - began:.0f} s)"
+        except (SkipTest, subprocess.CalledProcessError) as error:
+            status, result = 1, f"FAILED: {error}"
+        print(install.__name__, *arguments, result, flush=True)  # noqa: T201
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
