@@ -1,0 +1,54 @@
+"""A pytest plugin for `tests/` and `chaos/`: it leaves out `long` tests, and fails skips in CI."""
+
+import os
+from collections.abc import Generator
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+
+ALLOWED_SKIPS = {
+    "*/test_jepsen_verdicts.py::*": "The public histories are not part of the repository.",
+}
+"""Patterns of the IDs of the tests that CI may skip, each with the reason."""
+
+Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Deselect the `long` tests, unless the command line has `-m` or names their file."""
+    if config.option.markexpr:
+        return
+    named = {Path(argument.partition("::")[0]).resolve() for argument in config.args}
+    long = {
+        item
+        for item in items
+        if item.get_closest_marker("long") and item.path.resolve() not in named
+    }
+    config.hook.pytest_deselected(items=list(long))
+    items[:] = [item for item in items if item not in long]
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _fail_unlisted_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _fail_unlisted_skip((yield))
+
+
+def _fail_unlisted_skip(report: Report) -> Report:
+    if not (report.skipped and os.environ.get("CI")) or hasattr(report, "wasxfail"):
+        return report
+    if not any(fnmatchcase(report.nodeid, pattern) for pattern in ALLOWED_SKIPS):
+        assert isinstance(report.longrepr, tuple)
+        _path, _line, reason = report.longrepr
+        report.outcome = "failed"
+        report.longrepr = (
+            f"{reason}\nA skipped test fails when the variable CI is set. Provide what the test "
+            "needs, or list the test in ALLOWED_SKIPS in tests/harness/tiers.py."
+        )
+    return report
