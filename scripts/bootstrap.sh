@@ -46,13 +46,12 @@ if [ -d .venv ] && ! { [ -x .venv/bin/python ] && grep -qsF "$(pwd -P)/.venv" .v
 fi
 
 wanted=$(cat pyproject.toml constraints.txt | cksum | tr -d ' ')
-case $extra in
-    *frameworks* | docs) larger=$extra ;;
-    *) larger="dev dev,frameworks" ;;  # dev includes every extra except frameworks
-esac
-for have in "$extra" $larger; do
-    [ "$(cat ".venv/.kvraft-$have" 2>/dev/null || true)" = "$wanted" ] && exit 0
+extras=$(echo "$extra" | tr , ' ')
+missing=
+for name in $extras; do
+    [ "$(cat ".venv/.kvraft-$name" 2>/dev/null || true)" = "$wanted" ] || missing=$name
 done
+[ -n "$missing" ] || exit 0
 
 if [ ! -x .venv/bin/python ]; then
     python=$(find_python)
@@ -75,4 +74,10 @@ if [ "$(cat .venv/install.status)" -ne 0 ]; then
     reason=$(grep -E '^ *ERROR' "$log" | head -n 1 | sed 's/^ *//')
     fail "pip failed: ${reason:-$(tail -n 1 "$log")} (full log: $log)"
 fi
-echo "$wanted" >".venv/.kvraft-$extra"
+case $extra in  # the extras that the installed ones include
+    *dev* | *docs*) extras="$extras dev chaos server cli" ;;
+    *chaos*) extras="$extras server cli" ;;
+esac
+for name in $extras; do
+    echo "$wanted" >".venv/.kvraft-$name"
+done

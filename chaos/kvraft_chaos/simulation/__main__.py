@@ -32,6 +32,7 @@ from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutan
 from kvraft_chaos.simulation.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
+WORKLOAD_NAMES = (*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS)
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
 """Default seeds for `--mutants`, which tests deliberately injected bugs. A few seeds suffice,
@@ -149,7 +150,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS),
+        choices=WORKLOAD_NAMES,
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
         f"{ACCESS} (users whose rights keep changing), "
