@@ -20,7 +20,7 @@ quotas, and come from `access_log()`. Never write these four again.
 
 `stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines, lease quotas, a raised
 revision and merged keepalives. The log is the output of `life_cycle_log()`, and the state is the
-encoding of the state after it, in base64. Never write them again once release 0.5.0 is out.
+encoding of the state after it, in base64. Never write them again.
 """
 
 import os

@@ -19,9 +19,13 @@ from kvraft_chaos.simulation.world import World
 
 ETCD_SINCE = version_of(EtcdPut(b"key", b""))
 """The first cluster version with etcd's API."""
-OLD_VERSIONS = range(NEWEST_VERSION - 1, ETCD_SINCE - 2, -1)
-"""The cluster versions from which a run may upgrade; the seed selects one. The oldest is the last
-version without etcd's API.
+UPGRADE_EVERY = 3
+"""In the `etcd` workload, a run includes a rolling upgrade if its seed is a multiple of this
+number.
+"""
+OLD_VERSIONS = range(ETCD_SINCE - 1, NEWEST_VERSION)
+"""The cluster versions from which these runs upgrade, in turn. The oldest is the last version
+without etcd's API.
 """
 REPLACING = (1.0, 12.0)
 """Start and end, in seconds, of the phase in which nodes are randomly upgraded and rolled back."""
@@ -45,7 +49,8 @@ class RollingUpgrade:
     def __init__(self, world: World, seed: int, release: Release | None) -> None:
         """Without a `release`, old nodes run the current code, limited to an older version."""
         self._world, self._release = world, release
-        self._old_version = release.version if release else OLD_VERSIONS[seed % len(OLD_VERSIONS)]
+        position = (seed // UPGRADE_EVERY - 1) % len(OLD_VERSIONS)
+        self._old_version = release.version if release else OLD_VERSIONS[position]
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0

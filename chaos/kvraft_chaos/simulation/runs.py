@@ -23,6 +23,7 @@ from kvraft_chaos.simulation.mutants.registry import Mutant
 from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.operators import OPERATORS, Operators
 from kvraft_chaos.simulation.planned import PlannedCampaign
+from kvraft_chaos.simulation.rolling_upgrade import UPGRADE_EVERY
 from kvraft_chaos.simulation.schedules import SCHEDULES
 from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 
@@ -31,10 +32,6 @@ from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 
 CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
-UPGRADE_EVERY = 3
-"""In the `etcd` workload, a run includes a rolling upgrade if its seed is a multiple of this
-number.
-"""
 _CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
     ACCESS: AccessCampaign,
     DAMAGE: DamageCampaign,
