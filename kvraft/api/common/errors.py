@@ -108,15 +108,24 @@ drains quickly, and a leader with a full disk transfers leadership within second
 """
 
 _RAISE_LIMIT: Final = "or raise the limit with `kvraft limits`"
+_SEE_LIMITS: Final = "or raise the limit if `kvraft limits` lists it"
+"""Advice for a reason that stands for several limits, of which some are fixed."""
 EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
     Reason.ABANDONED: ("an outcome query has cancelled this write", "use a new request ID"),
     Reason.DEADLOCK: ("waiting would cause a deadlock", "acquire locks in a fixed order"),
     Reason.KEY_REUSED: ("a different request had the same ID", "use one ID for each request"),
     Reason.LEASE_FULL: ("the lease cannot take another key", "use another lease"),
+    Reason.OVERLOAD: ("", f"retry later, {_SEE_LIMITS}"),
     Reason.SESSION_EXPIRED: ("the session or its stored result no longer exists", ""),
+    Reason.TOO_MANY_GUARDS: ("", f"remove a guard, {_SEE_LIMITS}"),
+    Reason.TOO_MANY_INVARIANTS: ("", f"remove an invariant, {_SEE_LIMITS}"),
     Reason.TOO_MANY_LEASES: ("too many leases", f"use fewer leases and TTLs, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
+    Reason.TTL_OUT_OF_RANGE: (
+        "",
+        "use a TTL in this range, or raise the maximum with `kvraft limits set ttl_max_ms=MS`",
+    ),
 }
 """Summaries and advice that are sent to clients in front of some state machine errors. Those errors
 cannot be reworded, because their text is stored in the replicated state.
