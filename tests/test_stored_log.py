@@ -21,6 +21,10 @@ quotas, and come from `access_log()`. Never write these four again.
 `stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines, lease quotas, a raised
 revision and merged keepalives. The log is the output of `life_cycle_log()`, and the state is the
 encoding of the state after it, in base64. Never write them again.
+
+Release 0.5.0 wrote `stored_log_floats.txt` with `tests/support/number_log.py 2 3 4 5 6`. Never
+write it again. `stored_log_7.txt` has the same sums and comparisons at version 7, and must not
+change once release 0.6.0 is out.
 """
 
 import os
@@ -102,6 +106,14 @@ def test_a_log_and_a_state_with_users_stay_the_same():
         "bob",
     )
     assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)
+
+
+def test_sums_and_comparisons_of_versions_2_to_6_stay_binary():
+    assert first_difference(LOG.with_stem("stored_log_floats").read_text().splitlines()) is None
+
+
+def test_sums_and_comparisons_of_version_7_stay_the_same():
+    assert first_difference(LOG.with_stem("stored_log_7").read_text().splitlines()) is None
 
 
 def test_a_log_and_a_state_of_version_6_stay_the_same():

@@ -7,7 +7,17 @@ from math import isfinite
 from struct import Struct
 from typing import Any, NamedTuple
 
-from kvraft.core.json_value import JsonBudget, JsonValue, Missing, Unreadable, find
+from kvraft.core.decimals import shortened
+from kvraft.core.json_value import (
+    JsonBudget,
+    JsonNumber,
+    JsonValue,
+    Missing,
+    Unreadable,
+    Written,
+    as_decimal,
+    find,
+)
 from kvraft.core.layouts import (
     BYTES_16,
     BYTES_32,
@@ -309,7 +319,7 @@ def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | Non
     if target is Target.NUMBER:
         value = number(record[0])
         return None if value is None else _compare(clause, value)
-    return _decide_json(clause, budget.read(record[0]))
+    return _decide_json(clause, budget.read(record[0]), is_decimal=budget.is_decimal)
 
 
 def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
@@ -321,7 +331,9 @@ def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
     return lookups.holds(clause.key, token) is (clause.operator is Operator.EQ)
 
 
-def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | None:
+def _decide_json(
+    clause: Clause, document: JsonValue | Unreadable, *, is_decimal: bool
+) -> bool | None:
     if isinstance(document, Unreadable):
         return None
     value = find(document, clause.pointer)
@@ -330,8 +342,14 @@ def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | Non
     if isinstance(value, Missing):
         return _absent(clause)
     kind = _KIND.get(type(value))
-    alike = tuple(operand for operand in clause.operands if _KIND[type(operand)] == kind)
-    return _COMPARE[clause.operator](value, alike) if alike else None
+    alike: tuple[Any, ...] = tuple(each for each in clause.operands if _KIND[type(each)] == kind)
+    if not alike:
+        return None
+    if is_decimal and kind == "number":
+        assert isinstance(value, JsonNumber)
+        stored = shortened(as_decimal(value))
+        return _COMPARE[clause.operator](stored, tuple(map(as_decimal, alike)))
+    return _COMPARE[clause.operator](value, alike)
 
 
 def _absent(clause: Clause) -> bool:
@@ -349,6 +367,7 @@ _KIND: dict[type, str] = {
     bool: "bool",
     int: "number",
     float: "number",
+    Written: "number",
     str: "string",
 }
 """The JSON type of each Python scalar. Only scalars of the same JSON type can be compared."""

@@ -3,19 +3,46 @@
 Python's JSON scanner is recursive, and int() has a configurable digit limit. The nesting depth is
 therefore measured before parsing, and integers of more than 19 digits are parsed as floats. Numbers
 must be finite, and the last duplicate of an object key wins. Encoding preserves the order of object
-keys and, from cluster version 3, the original text of numbers.
+keys and, from cluster version 3, the original text of numbers. From version 7, that text also
+determines a number's value in sums and comparisons.
 """
 
 import json
 import re
+from decimal import Decimal
 from enum import Enum
 from itertools import accumulate, chain
 from math import isfinite, nan
 from typing import NoReturn
 
+from kvraft.core.decimals import parse_decimal, rounded_sum
 from kvraft.core.limits import JSON_DEPTH
+from kvraft.core.versions import FIRST_VERSION, is_decimal, keeps_numbers
 
-JsonValue = None | bool | int | float | str | list["JsonValue"] | dict[str, "JsonValue"]
+
+class Written:
+    """A JSON number that preserves its original text."""
+
+    __slots__ = ("_parsed", "text")
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self._parsed: tuple[Decimal, bool] | None = None
+
+    @property
+    def value(self) -> int | float:
+        return _integer(self.text) if _is_integer(self.text) else _finite(self.text)
+
+    @property
+    def parsed(self) -> tuple[Decimal, bool]:
+        """The result of `parse_decimal`, cached because many clauses can test one long number."""
+        if self._parsed is None:
+            self._parsed = parse_decimal(self.text)
+        return self._parsed
+
+
+JsonNumber = int | float | Written
+JsonValue = None | bool | JsonNumber | str | list["JsonValue"] | dict[str, "JsonValue"]
 
 
 class Unreadable(Enum):
@@ -31,12 +58,13 @@ class JsonBudget:
     A document that is too large is not charged, so a later, smaller document can still be parsed.
     """
 
-    __slots__ = ("_keeps_numbers", "_left", "_read")
+    __slots__ = ("_keeps_numbers", "_left", "_read", "is_decimal")
 
-    def __init__(self, json_bytes: int, *, keeps_numbers: bool = False) -> None:
-        """If `keeps_numbers` is set, editing a document does not reformat its numbers."""
+    def __init__(self, json_bytes: int, version: int = FIRST_VERSION) -> None:
+        """`version` is the cluster version, which determines how numbers are treated."""
         self._left = json_bytes
-        self._keeps_numbers = keeps_numbers
+        self._keeps_numbers = keeps_numbers(version)
+        self.is_decimal = is_decimal(version)
         self._read: dict[bytes, JsonValue | Unreadable] = {}
 
     def spend(self, size: int) -> bool:
@@ -50,7 +78,7 @@ class JsonBudget:
         """Return a cached parsed value, which the caller must not modify."""
         known = self._read.get(data, Unreadable.OVER_BUDGET)
         if known is Unreadable.OVER_BUDGET and self.spend(len(data)):
-            known = self._read[data] = parse(data)
+            known = self._read[data] = parse(data, keeps_digits=self.is_decimal)
         return known
 
     def take(self, data: bytes) -> JsonValue | Unreadable:
@@ -63,15 +91,22 @@ class JsonBudget:
         return parse(data, keeps_numbers=self._keeps_numbers)
 
 
-def parse(data: bytes, *, keeps_numbers: bool = False) -> JsonValue | Unreadable:
+def parse(
+    data: bytes, *, keeps_numbers: bool = False, keeps_digits: bool = False
+) -> JsonValue | Unreadable:
     """Parse UTF-8 JSON; return `Unreadable.NOT_JSON` if it is invalid or nested too deeply.
 
     With `keeps_numbers`, a number that Python would reformat, such as 0.10, keeps its text.
+    `keeps_digits` is faster and suffices for comparisons, but can turn -0 into 0.
     """
     if nested_deeper(data, JSON_DEPTH):
         return Unreadable.NOT_JSON
-    guarded = _GUARDED if _has_long_number(data) else _PLAIN
-    decoder = _KEEPING if keeps_numbers else guarded
+    if keeps_numbers:
+        decoder = _KEEPING
+    elif _has_long_number(data):
+        decoder = _KEEPING if keeps_digits else _GUARDED
+    else:
+        decoder = _KEEPING_FRACTIONS if keeps_digits else _PLAIN
     try:
         value: JsonValue = decoder.decode(data.decode())
     except ValueError:  # includes UnicodeDecodeError
@@ -148,19 +183,6 @@ def _constant(name: str) -> NoReturn:
 # -- Numbers that Python would reformat, such as 0.10, 1E5 and -0
 
 
-class Written:
-    """A JSON number that preserves its original text."""
-
-    __slots__ = ("text",)
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-
-    @property
-    def value(self) -> int | float:
-        return _integer(self.text) if _is_integer(self.text) else _finite(self.text)
-
-
 _is_integer = re.compile("-?[0-9]+").fullmatch
 _TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|NaN')
 """Matches a JSON string, or a NaN written as a placeholder for a number's original text."""
@@ -194,6 +216,26 @@ _GUARDED = json.JSONDecoder(parse_constant=_constant, parse_int=_integer, parse_
 _KEEPING = json.JSONDecoder(
     parse_constant=_constant, parse_int=_kept_integer, parse_float=_kept_float
 )
+_KEEPING_FRACTIONS = json.JSONDecoder(parse_constant=_constant, parse_float=Written)
+
+
+# -- Numbers as decimals
+
+
+def as_decimal(number: JsonNumber) -> Decimal:
+    """Return a number's decimal value. A float means its shortest decimal form."""
+    return number.parsed[0] if isinstance(number, Written) else Decimal(repr(number))
+
+
+def is_negligible(number: JsonNumber) -> bool:
+    """Return whether a number is too close to zero for a `Decimal` to represent it."""
+    return isinstance(number, Written) and not number.parsed[1]
+
+
+def decimal_sum(left: JsonNumber, right: JsonNumber) -> Written | None:
+    """Return the rounded sum, or None if it is so large that `parse` would reject it."""
+    text = rounded_sum(as_decimal(left), as_decimal(right))
+    return Written(text) if isfinite(float(text)) else None
 
 
 # -- JSON pointers (RFC 6901); callers validate them with `pointer_fault` first

@@ -62,6 +62,11 @@ def keeps_numbers(version: int) -> bool:
     return version >= 3
 
 
+def is_decimal(version: int) -> bool:
+    """Return whether JSON numbers are added and compared as decimals instead of binary floats."""
+    return version >= 7
+
+
 def records_replacements(version: int) -> bool:
     """Return whether the configuration holds unfinished replacements and removed members."""
     return version >= 5

@@ -33,12 +33,15 @@ from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import Cause, Event
 from kvraft.core.json_value import (
     JsonBudget,
+    JsonNumber,
     JsonValue,
     Missing,
     Unreadable,
     Written,
+    decimal_sum,
     encode,
     find,
+    is_negligible,
     nested_deeper,
     put_at,
     remove,
@@ -63,7 +66,7 @@ from kvraft.core.results import (
     bounded,
 )
 from kvraft.core.validation import attachment_conflict, shown
-from kvraft.core.versions import FIRST_VERSION, keeps_numbers
+from kvraft.core.versions import FIRST_VERSION
 
 # -- A transaction's view of the keys
 
@@ -180,8 +183,7 @@ class Plan:
     def json(self) -> JsonBudget:
         """The command's remaining budget for parsing and writing JSON."""
         if self._json is None:
-            keeps = keeps_numbers(self.version)
-            self._json = JsonBudget(self.limits.json_bytes, keeps_numbers=keeps)
+            self._json = JsonBudget(self.limits.json_bytes, self.version)
         return self._json
 
     # -- writing
@@ -487,6 +489,10 @@ class _Draft:
         self._budget = budget
 
     @property
+    def is_decimal(self) -> bool:
+        return self._budget.is_decimal
+
+    @property
     def present(self) -> bool:
         return self._edited or self._bytes is not None or bool(self._tails)
 
@@ -592,11 +598,9 @@ def _json_add(draft: _Draft, action: Action) -> bool:
     current = Missing.MISSING if isinstance(document, Missing) else find(document, action.pointer)
     if isinstance(current, Missing):
         current = 0
-    if isinstance(current, Written):
-        current = current.value
-    if isinstance(current, bool) or not isinstance(current, int | float):
+    if isinstance(current, bool) or not isinstance(current, JsonNumber):
         raise _RefusedStep(Reason.WRONG_TYPE, f"{_shown(action)} is not a number")
-    return _put(draft, action, _sum(current, operand))
+    return _put(draft, action, _sum(current, operand, is_decimal=draft.is_decimal))
 
 
 def _json_remove(draft: _Draft, action: Action) -> bool:
@@ -640,11 +644,18 @@ def _number(draft: _Draft) -> int | None:
     return current
 
 
-def _sum(left: float, right: float) -> float:
+def _sum(stored: JsonNumber, right: float, *, is_decimal: bool) -> JsonNumber:
+    if is_decimal and right == 0 and is_negligible(stored):
+        return stored
+    left = stored.value if isinstance(stored, Written) else stored
     if isinstance(left, int) and isinstance(right, int):
         return _in_int64(left + right)
-    total = left + right
-    if not isfinite(total):
+    total: JsonNumber | None = None
+    if is_decimal:
+        total = decimal_sum(stored, right)
+    elif isfinite(left + right):
+        total = left + right
+    if total is None:
         raise _RefusedStep(Reason.INVARIANT, f"{left} + {right} is not a finite number")
     return total
 

@@ -155,7 +155,9 @@ class Model(Accounts):
         before = dict(self.entries), dict(self.leases), self.next_lease_id
         self.entries_before, owned = before[0], len(self.leases_of(self.user_id))
         self.events, self.touched, self.written_bytes = [], 0, 0
-        self.documents = Documents(self.limits.json_bytes, keeps_numbers=self.version >= 3)
+        self.documents = Documents(
+            self.limits.json_bytes, keeps_numbers=self.version >= 3, is_decimal=self.version >= 7
+        )
         try:
             self.check_fences(fences)
             result: Result | None = None if condition is None else self.unmet(condition)

@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
+from fractions import Fraction
 from itertools import count
 from math import isfinite
 from typing import Any, Never
@@ -12,6 +13,7 @@ from kvraft.core.commands import Action, ActionKind, Fence, Reason
 from kvraft.core.conditions import AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import KeyValue, Unmet
+from kvraft_chaos.model.amounts import amount_of, sum_of
 
 INT64 = range(-(1 << 63), 1 << 63)
 INT64_DIGITS = 19
@@ -53,6 +55,16 @@ class Floating(float):
     """A JSON floating-point number that remembers its original text."""
 
     text = ""
+
+
+def digits_of(number: float) -> str:
+    """Return the text of a stored number, or the shortest text of an operand."""
+    return number.text if isinstance(number, Integer | Floating) else repr(number)
+
+
+def exact(value: Any) -> Any:
+    """Return a number as a fraction, and any other scalar unchanged."""
+    return amount_of(digits_of(value)) if type_of(value) is float else value
 
 
 def json_of(raw: bytes) -> Any:
@@ -113,12 +125,15 @@ class Documents:
     values.
     """
 
-    def __init__(self, budget: int, *, keeps_numbers: bool = False) -> None:
+    def __init__(
+        self, budget: int, *, keeps_numbers: bool = False, is_decimal: bool = False
+    ) -> None:
         """With `keeps_numbers`, unmodified JSON numbers are written back with their original
-        text.
+        text. With `is_decimal`, sums and comparisons are decimal.
         """
         self._budget = budget
         self.keeps_numbers = keeps_numbers
+        self.is_decimal = is_decimal
         self._seen: dict[bytes, Any] = {}
 
     def spend(self, size: int, otherwise: Exception) -> None:
@@ -249,6 +264,8 @@ class Evaluation:
             return (there == clause.operands[0]) == (clause.operator == Operator.EQ)
         if actual is MISSING:
             return clause.operator == Operator.NE
+        if clause.target == Target.JSON and self._documents.is_decimal:
+            return compared(exact(actual), clause.operator, [*map(exact, clause.operands)])
         return compared(actual, clause.operator, clause.operands)
 
     def _value(self, clause: Clause) -> Any:
@@ -279,7 +296,7 @@ def type_of(value: Any) -> type:
     """
     if isinstance(value, bool) or value is None:
         return type(value)
-    if isinstance(value, int | float):
+    if isinstance(value, int | float | Fraction):
         return float
     if isinstance(value, bytes | str):
         return type(value)
@@ -427,19 +444,23 @@ def reshaped(draft: Draft, action: Action) -> bool:
             return False
         parent.pop(int(token) if isinstance(parent, list) else token)
     elif action.kind == ActionKind.JSON_ADD:
-        put_in(parent, token, summed(there, operand))
+        put_in(parent, token, summed(there, operand, is_decimal=draft.documents.is_decimal))
     else:
         put_in(parent, token, operand)
     draft.tree, draft.changed = holder[""], True
     return True
 
 
-def summed(there: Any, operand: Any) -> Any:
+def summed(there: Any, operand: Any, *, is_decimal: bool) -> Any:
     """Add the operand to a JSON number. A missing number counts as 0."""
     there = 0 if there is MISSING else there
     if isinstance(there, bool) or not isinstance(there, int | float):
         raise Refusal(Reason.WRONG_TYPE)
     total = there + operand
+    if is_decimal and isinstance(total, float):
+        text = sum_of(digits_of(there), digits_of(operand))
+        total = Floating(text)
+        total.text = text
     if not (total in INT64 if isinstance(total, int) else isfinite(total)):
         raise Refusal(Reason.INVARIANT)
     return total
