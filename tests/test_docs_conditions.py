@@ -1,6 +1,7 @@
 """Each example of docs/conditions.md as text, in Python, and on the store."""
 
 import re
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.results import PutResult, Refused, Unmet
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
-from kvraft_client import actions, conditions
+from kvraft_client import MisleadingUse, actions, conditions
 from kvraft_client.requests import action_protos, condition_proto
 from kvraft_client.text import TextError, parse_action, parse_condition
 
@@ -49,7 +50,7 @@ def machine():
 
 
 def built(code):
-    return eval(code, {"actions": actions, **BUILDERS})
+    return eval(code, {"actions": actions, "Decimal": Decimal, **BUILDERS})
 
 
 def test_there_are_examples():
@@ -87,6 +88,14 @@ def test_an_action_is_what_the_page_says(machine, text, code, before, after):
         assert result.reason == after
     else:
         assert (result.entry.value.decode() if result.entry else "absent") == after
+
+
+@pytest.mark.parametrize("row", table("| condition | problem | correction |"), ids=lambda it: it[0])
+def test_a_documented_mistake_warns_and_its_correction_does_not(row):
+    mistake, _, correction = row
+    with pytest.warns(MisleadingUse):
+        parse_condition(mistake, KEY, strict=True)
+    parse_condition(correction, KEY)
 
 
 def test_every_target_operator_and_action_has_an_example():

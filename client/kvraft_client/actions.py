@@ -3,17 +3,19 @@
 Import the module rather than its functions, because `set`, `min` and `max` would shadow Python's
 built-ins.
 
-The JSON actions rewrite the whole value without whitespace. They convert integers with more than 19
-digits to floats, so store such numbers as strings.
+The JSON actions rewrite the whole value without whitespace. They keep the text of the numbers that
+they do not change.
 """
 # ruff: noqa: A001 - `set`, `min` and `max` are used as `actions.set` and so on
 
 import json
 from dataclasses import dataclass
+from decimal import Decimal
 from enum import IntEnum
 from typing import Any
 
 from kvraft_client.arguments import (
+    number_operand,
     plain_bytes,
     plain_int,
     plain_json,
@@ -123,27 +125,42 @@ def json_set(pointer: str, value: Any) -> Action:
     Args:
         pointer: A JSON pointer (RFC 6901) to the member, such as `"/price"`. The member's parent
             must exist. An absent key counts as an empty object.
-        value: Anything that `json.dumps` accepts, except NaN and infinities.
+        value: Anything that `json.dumps` accepts, except NaN and infinities. A `Decimal` is sent
+            as a float, with a `MisleadingUse` warning if it loses digits.
     """
+    decimals: list[Decimal] = []
+
+    def plain(given: object) -> float | None:
+        if not isinstance(given, Decimal):
+            return plain_json(given)
+        decimals.append(given)
+        return plain_number(given)
+
     try:
         text = json.dumps(
-            value, default=plain_json, allow_nan=False, ensure_ascii=False, separators=(",", ":")
+            value, default=plain, allow_nan=False, ensure_ascii=False, separators=(",", ":")
         )
     except ValueError as error:
         raise InvalidRequest(
             f"the value passed to json_set is not a JSON value: {error}"
         ) from error
+    for each in decimals:  # a warning from inside `json.dumps` would not name the caller's line
+        number_operand(each)
     return Action(Kind.JSON_SET, text, as_pointer(pointer))
 
 
-def json_add(pointer: str, delta: float) -> Action:
+def json_add(pointer: str, delta: float | Decimal) -> Action:
     """Add to a number inside a JSON value.
+
+    The sum is decimal, and is rounded half to even at 38 digits. A cluster that has not finished
+    its upgrade to release 0.6 adds binary floats instead.
 
     Args:
         pointer: A JSON pointer (RFC 6901) to the number. A missing member counts as 0.
-        delta: The amount to add. May be negative.
+        delta: The amount to add. May be negative. A float means its shortest decimal form. A
+            `Decimal` is sent as a float, with a `MisleadingUse` warning if it loses digits.
     """
-    plain = plain_number(delta)
+    plain = number_operand(delta)
     operand = plain if isinstance(plain, float) else int64(delta)
     return Action(Kind.JSON_ADD, operand, as_pointer(pointer))
 

@@ -10,10 +10,12 @@ stored value has a different type than the operand, every comparison is false, i
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from decimal import Decimal
 from enum import IntEnum
 from typing import Any, Generic, TypeVar
 
 from kvraft_client.arguments import (
+    number_operand,
     plain_bytes,
     plain_int,
     plain_number,
@@ -27,7 +29,7 @@ Scalar = bytes | int | float | str | bool | None
 """The right side of a comparison: bytes for `value()`, an int for `number()`, or any JSON scalar
 for `json()`.
 """
-JsonScalar = int | float | str | bool | None
+JsonScalar = int | float | Decimal | str | bool | None
 Data = str | bytes
 
 Operand = TypeVar("Operand")
@@ -176,13 +178,9 @@ class Place(Generic[Operand]):
 
     def _clause(self, operator: Operator, *operands: object) -> Clause:
         checked = tuple(self._convert(each) for each in operands)
-        if asks_for_zero(self._target, operator, checked):
-            warn(f"{NO_ZERO}exists(key), or ~exists(key)")
-        if self._target is Target.VALUE and operator in _ORDERS and any(map(_is_number, checked)):
-            warn(
-                'value(key) is compared as text, where "9" is greater than "10": write number(key)'
-            )
-        return Clause(self._key, self._target, operator, checked, self._pointer)
+        clause = Clause(self._key, self._target, operator, checked, self._pointer)
+        warn_of_comparison(clause)
+        return clause
 
     def __eq__(self, other: Operand) -> Clause:  # type: ignore[override]
         return self._clause(Operator.EQ, other)
@@ -235,25 +233,26 @@ NO_ZERO = "a version or revision is never 0, not even for an absent key: write "
 etcd, an absent key does not have version 0.
 """
 _FROM_ONE = frozenset({Target.VERSION, Target.MOD_REVISION, Target.CREATE_REVISION})
-
-
-def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ...]) -> bool:
-    """Internal: return whether a clause tests a version or revision for equality with 0.
-
-    Args:
-        target: The clause's target.
-        operator: The clause's operator.
-        operands: The clause's operands.
-    """
-    is_equality = operator in (Operator.EQ, Operator.NE)
-    return is_equality and target in _FROM_ONE and operands == (0,)
-
-
 _ORDERS = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator.BETWEEN})
 _DIGITS = 3
 """A byte comparison with a number of at most this many digits causes a warning, because "9" sorts
 after "10". Longer numbers are often years or fixed-width IDs, which sort correctly.
 """
+
+
+def warn_of_comparison(clause: Clause, *, is_text: bool = False) -> None:
+    """Internal: warn about a comparison that is valid but probably a mistake.
+
+    Args:
+        clause: The clause to check.
+        is_text: Whether the clause was parsed from text, so that the advice must use that syntax.
+    """
+    target, operator, operands = clause.target, clause.operator, clause.operands
+    if target in _FROM_ONE and operator in (Operator.EQ, Operator.NE) and operands == (0,):
+        warn(NO_ZERO + ("exists, or not exists" if is_text else "exists(key), or ~exists(key)"))
+    if target is Target.VALUE and operator in _ORDERS and any(map(_is_number, operands)):
+        advice = "give a number instead of a string" if is_text else "write number(key)"
+        warn(f'value(key) is compared as text, where "9" is greater than "10": {advice}')
 
 
 def _is_number(operand: Scalar) -> bool:
@@ -311,6 +310,9 @@ def number(key: Data) -> Place[int]:
 
 def json(key: Data, pointer: str) -> Text[JsonScalar]:
     """Refer to a member of a key's JSON value: `json("order/7", "/price") >= 5`.
+
+    Numbers are compared as decimals, and a float means its shortest decimal form. A `Decimal` is
+    sent as a float, with a `MisleadingUse` warning if it loses digits.
 
     Args:
         key: The key that holds the JSON value.
@@ -443,8 +445,8 @@ def _integer(given: object) -> int:
     return plain
 
 
-def _json_scalar(given: object) -> JsonScalar:
+def _json_scalar(given: object) -> Scalar:
     if isinstance(given, bool | str) or given is None:
         return given
-    plain = plain_number(given)
+    plain = number_operand(given)
     return plain if isinstance(plain, float) else _integer(given)

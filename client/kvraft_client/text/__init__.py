@@ -2,13 +2,21 @@
 
 import json
 import re
+from decimal import Decimal
 from functools import cache
 from importlib.resources import files
 from typing import Any, NoReturn, assert_never
 
 from kvraft_client import actions, conditions
 from kvraft_client.actions import Action, Kind
-from kvraft_client.arguments import plain_bytes, plain_json, warn
+from kvraft_client.arguments import (
+    float_operand,
+    number_operand,
+    plain_bytes,
+    plain_json,
+    warn,
+    warn_of_pattern,
+)
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Operator, Scalar, Target
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import Values
@@ -88,7 +96,8 @@ def parse_condition(
     """Parse the text form of a condition.
 
     `key` is the default key for comparisons, and `values` fills the `:name` placeholders. Raises
-    TextError for invalid text. With `strict`, warnings become errors.
+    TextError for invalid text. With `strict`, a reversed range and leading zeros are errors
+    instead of warnings.
     """
     reading = _Reading(text, key, values or {}, strict=strict)
     return reading.condition(_tree(text, "condition").children[0])
@@ -97,8 +106,8 @@ def parse_condition(
 def parse_action(text: str, *, values: Values | None = None, strict: bool = False) -> Action:
     """Parse an update action. `:name` placeholders are filled from `values`.
 
-    Raises TextError, which shows the position of the mistake. With `strict`, warnings become
-    errors.
+    Raises TextError, which shows the position of the mistake. With `strict`, leading zeros are an
+    error instead of a warning.
     """
     reading = _Reading(text, None, values or {}, strict=strict)
     return reading.action(_tree(text, "action").children[0])
@@ -232,6 +241,11 @@ class _Reading:
                 return self._clause(tree, Operator.BEGINS_WITH, parts[2:])
 
     def _clause(self, tree: Node, operator: Operator, literals: list[Node]) -> Clause:
+        clause = self._comparison(tree, operator, literals)
+        conditions.warn_of_comparison(clause, is_text=True)
+        return clause
+
+    def _comparison(self, tree: Node, operator: Operator, literals: list[Node]) -> Clause:
         word = tree.children[0].lower()
         key, pointer = self._place(tree.children[1], tree, names_other=word in _NOT_OF_KEYS)
         operands = tuple(self._scalar(each) for each in literals)
@@ -251,8 +265,8 @@ class _Reading:
             self._demand(int, operands, literals, f"{word} must be compared with integers")
             if word == "fence" and operator not in (Operator.EQ, Operator.NE):
                 self._fail("`fence` supports only the operators = and !=", tree)
-            if conditions.asks_for_zero(_TARGETS[word], operator, operands):
-                warn(f"{conditions.NO_ZERO}exists, or not exists")
+            if word == "count":
+                warn_of_pattern(key)
             return Clause(key, _TARGETS[word], operator, operands)
         if has_pointer:
             texts = tuple(
@@ -286,7 +300,7 @@ class _Reading:
             if part.data == "key":
                 key = self._string(part.children[0])
             else:
-                pointer = self._pointer(part)
+                pointer = conditions.as_pointer(self._pointer(part))
         if key is None or (names_other and not self._has_key(place)):
             word = clause.children[0] if isinstance(clause.children[0], Token) else "exists"
             self._fail(f'{word} needs an argument here: write {word}("...")', clause)
@@ -338,7 +352,7 @@ class _Reading:
     def _add(self, tree: Node) -> Action:
         *before, token = tree.children
         sign = -1 if tree.data == "subtract" else 1
-        number = float(_plain(token)) if token.type == "FLOAT" else None
+        number = float_operand(_plain(token)) if token.type == "FLOAT" else None
         if token.type == "NAMED" and isinstance(named := self._named(token), float):
             number = named
         if number is not None:
@@ -359,7 +373,7 @@ class _Reading:
             case "integer":
                 return self._integer(tree.children[0])
             case "float":
-                return float(_plain(tree.children[0]))
+                return float_operand(_plain(tree.children[0]))
             case "null":
                 return None
             case "named":
@@ -397,7 +411,7 @@ class _Reading:
         if plain is not None or given is None:
             return plain
         try:
-            scalar = plain_json(given)
+            scalar = number_operand(given) if isinstance(given, Decimal) else plain_json(given)
         except TypeError:
             self._fail(f"{token} must be a string or a number, not {type(given).__name__}", token)
         if type(scalar) is int and not conditions.INT64_MIN <= scalar <= conditions.INT64_MAX:

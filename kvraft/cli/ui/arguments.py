@@ -14,6 +14,7 @@ import typer
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
+from kvraft_client.arguments import float_operand
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import NamedValues
 
@@ -215,7 +216,7 @@ def _number(text: str) -> int | float:
     with suppress(ValueError):
         return int(text)
     with suppress(ValueError):
-        if isfinite(number := float(text)):
+        if isfinite(number := float_operand(text)):
             return number
     raise typer.BadParameter(f"--number: {text!r} is not a number")
 

@@ -173,9 +173,8 @@ def test_json_values_may_come_from_arrays_and_data_frames():
     value = {"count": Int64(5), "share": Float32(0.5), "is": bool_(1.0)}
 
     assert actions.json_set("", value).operand == '{"count":5,"share":0.5,"is":true}'
-    for other in (Decimal("0.1"), object()):  # as json.dumps: it could not be read back as it was
-        with pytest.raises(TypeError, match="not JSON serializable"):
-            actions.json_set("", other)
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        actions.json_set("", object())
 
 
 def test_a_page_size_of_none_is_refused(store):
