@@ -64,9 +64,9 @@ class Group(TyperGroup):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """List the commands, each with its untruncated first sentence."""
+        """List the commands, each with its summary."""
         found = ((name, self.get_command(ctx, name)) for name in self.list_commands(ctx))
-        rows = [(name, each.get_short_help_str(SENTENCE)) for name, each in found if each]
+        rows = [(name, summary(each)) for name, each in found if each]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
 
@@ -81,6 +81,11 @@ def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:
     for each, times in Counter(given).items():
         if times > 1 and each in own and not (each.multiple or each.is_flag):
             note(f"{each.opts[0]} is given {times} times, and only the last one counts")
+
+
+def summary(command: Any) -> str:
+    """Return the untruncated first sentence of a command's help."""
+    return str(command.get_short_help_str(SENTENCE))
 
 
 def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None:
