@@ -2,13 +2,20 @@
 
 import ast
 import re
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 BANNED_MODULE_WORDS = {"util", "utils", "helper", "helpers", "manager", "managers", "misc"}
+DIRECTORIES = (
+    ".ci", "benchmarks", "chaos", "client", "console", "deploy", "docker", "docs", "kvraft",
+    "monitoring", "protos", "scripts", "tests",
+)  # fmt: skip
+FILES = (
+    "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "conftest.py",
+    "constraints.txt", "docker-compose.yml", "mkdocs.yml", "pyproject.toml",
+)  # fmt: skip
 GENERATED = (
     "kvraft/v1/",
     "kvraft/etcd/",
@@ -17,21 +24,17 @@ GENERATED = (
 )
 
 
-def tracked(*suffixes: str) -> list[Path]:
-    listing = subprocess.run(
-        ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT,
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stdout.splitlines()
-    return [ROOT / name for name in listing if name.endswith(suffixes) and (ROOT / name).exists()]
+def sources(*suffixes: str) -> list[Path]:
+    """Return the project's files. An archive has no git, and a user's files are not ours."""
+    paths = [ROOT / name for name in FILES]
+    paths += [path for name in DIRECTORIES for path in (ROOT / name).rglob("*")]
+    return [path for path in paths if path.name.endswith(suffixes) and not path.is_dir()]
 
 
 def ours() -> list[Path]:
     return [
         path
-        for path in tracked(".py")
+        for path in sources(".py")
         if not path.relative_to(ROOT).as_posix().startswith(GENERATED)
     ]
 
@@ -102,7 +105,7 @@ def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:
 
 def test_no_path_of_a_machine_and_no_registry_host() -> None:
     pattern = re.compile(r"(?<![\w.])/(?:work|home|root)/\w|--(?:extra-)?index-url|--find-links")
-    for path in tracked(".py", ".md", ".toml", ".yml", ".yaml", ".sh", ".txt", ".proto", "run"):
+    for path in sources(".py", ".md", ".toml", ".yml", ".yaml", ".sh", ".txt", ".proto", "run"):
         if path != Path(__file__).resolve():
             assert not pattern.search(path.read_text()), path.relative_to(ROOT)
 
@@ -110,7 +113,7 @@ def test_no_path_of_a_machine_and_no_registry_host() -> None:
 def test_users_text_is_never_markup() -> None:
     """A folder `[/x]` would end in an error, and `:key:` would become a picture."""
     makers = {"Console": {"markup", "emoji"}, "TextColumn": {"markup"}}
-    for path in tracked(".py"):
+    for path in sources(".py"):
         source = path.read_text()
         is_output = any(f"{name}(" in source for name in makers)
         if not is_output or name_of(path).startswith(("tests/", "benchmarks/")):
@@ -123,7 +126,7 @@ def test_users_text_is_never_markup() -> None:
 
 
 def test_a_page_has_one_title() -> None:
-    for path in tracked(".md"):
+    for path in sources(".md"):
         text = re.sub(r"^```.*?^```", "", path.read_text(), flags=re.MULTILINE | re.DOTALL)
 
         assert len(re.findall(r"^# ", text, flags=re.MULTILINE)) == 1, name_of(path)

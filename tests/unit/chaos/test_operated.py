@@ -1,6 +1,7 @@
 """Somebody's own cluster: the operator's commands, cut links, and keys apart from all others."""
 
 import asyncio
+import shlex
 import sys
 from contextlib import nullcontext
 from dataclasses import replace
@@ -23,6 +24,7 @@ from kvraft_chaos.workloads.scope import Scope, Scoped
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import NodeStatus, PeerStatus
 
+PYTHON = shlex.quote(sys.executable)
 WRITE = "import sys; open(sys.argv[1], 'a').write(' '.join(sys.argv[2:]) + chr(10))"
 ADDRESSES = {name: f"[::{number}]:4379" for number, name in enumerate(NODES, 1)}
 
@@ -50,7 +52,7 @@ def told(tmp_path):
 
 @pytest.fixture
 def cluster(told):
-    words = f'{sys.executable} -c "{WRITE}" {told.path}'
+    words = f'{PYTHON} -c "{WRITE}" "{told.path}"'
     on = [f"{action}={words} {action} {{node}} {{host}}" for action in ("kill", "start")]
     on += [f"{action}={words} {action} {{node}}" for action in ("pause", "resume")]
     on += [
@@ -114,7 +116,7 @@ def test_links_between_nodes_can_only_be_cut(cluster):
 
 
 def test_a_command_that_fails_is_quoted():
-    on = [f"kill={sys.executable} -c 'raise SystemExit(\"no such host\")'", "start=no-such-program"]
+    on = [f"kill={PYTHON} -c 'raise SystemExit(\"no such host\")'", "start=no-such-program"]
     commands = Commands(on)
     with pytest.raises(ClusterError, match=r"--on kill: .*: exit status 1: no such host"):
         commands.run("kill", {"node": "n1"})
@@ -125,7 +127,7 @@ def test_a_command_that_fails_is_quoted():
 
 
 def test_values_never_become_words_or_options_of_the_format(told):
-    line = f'kill={sys.executable} -c "{WRITE}" {told.path} "{{{{{{node}}}}}}"'
+    line = f'kill={PYTHON} -c "{WRITE}" "{told.path}" "{{{{{{node}}}}}}"'
     Commands([line, "start=true"]).run("kill", {"node": "a b; {host}"})
     assert told() == ["{a b; {host}}"]
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -297,7 +298,7 @@ def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
     programs = {
         "consul": f"[ $2 = export ] || exec cat > out; cat <<'END'\n{json.dumps(CONSUL[:1])}\nEND",
         "etcdctl": f"cat <<'END'\n{json.dumps({'kvs': ETCD[1:]})}\nEND",
-        "kvraft": f'exec {sys.executable} -m kvraft.cli.main "$@"',
+        "kvraft": f'exec {shlex.quote(sys.executable)} -m kvraft.cli.main "$@"',
     }
     for name, code in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{code}\n")

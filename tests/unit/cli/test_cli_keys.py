@@ -1,6 +1,7 @@
 """get, put, delete, cas, list: output, JSON, exit status."""
 
 import json
+import shlex
 import subprocess
 import sys
 
@@ -258,7 +259,7 @@ def test_standard_input_is_read_up_to_what_a_request_can_have(kvraft, node):
 
 
 def test_a_closed_standard_input_is_no_empty_value(node):
-    words = f"{sys.executable} -m kvraft put k - --endpoints {node.endpoint} <&-"
+    words = f"{shlex.quote(sys.executable)} -m kvraft put k - --endpoints {node.endpoint} <&-"
     run = subprocess.run(["sh", "-c", words], capture_output=True, text=True, check=False)
     assert (run.returncode, node.store.entries) == (1, {})
     assert "reads the value from standard input, which is closed" in run.stderr
