@@ -5,6 +5,7 @@ pytest imports this module in every run. Placing it in `kvraft_client` would loa
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 
 SCOPE = "kvraft_cluster_scope"
 ENDPOINTS = "KVRAFT_ENDPOINTS"
+_LOCK_VARIABLES = ("KVRAFT_LOCK", "KVRAFT_FENCE")
+"""The variables that pytest inherits if it runs under `kvraft lock`."""
 _OUTER_ENDPOINTS = pytest.StashKey[list[str]]()
 """The values of KVRAFT_ENDPOINTS before the first test, from the shell or set during imports."""
 
@@ -58,6 +61,29 @@ def _testing(name: str) -> Any:
         return pytest.fail(str(error), pytrace=False)
 
 
+def hide_client_variables(patch: pytest.MonkeyPatch) -> None:
+    """Remove the shell's credentials, TLS files, cluster name and lock from the environment."""
+    credential = import_module("kvraft_client.credential")
+    for name in (
+        *import_module("kvraft_client.variables").VARIABLES.values(),
+        *credential.VARIABLES.values(),
+        credential.CLEARTEXT_VARIABLE,
+        *_LOCK_VARIABLES,
+    ):
+        patch.delenv(name, raising=False)
+
+
+@contextmanager
+def _isolated(endpoints: str, patch: pytest.MonkeyPatch, config: pytest.Config) -> Iterator[None]:
+    """Point the environment and the application's existing clients to a fixture's endpoints."""
+    # An earlier fixture may have set the variable too, for example from a .env file.
+    replaced = [*config.stash.get(_OUTER_ENDPOINTS, []), os.environ.get(ENDPOINTS, "")]
+    hide_client_variables(patch)
+    patch.setenv(ENDPOINTS, endpoints)
+    with import_module("kvraft_client.testing.isolation").isolated(endpoints, replaced):
+        yield
+
+
 @pytest.fixture
 def kvraft_store(
     monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
@@ -67,14 +93,8 @@ def kvraft_store(
     `Client("memory:")` and $KVRAFT_ENDPOINTS point to this store. Clients kept from an earlier
     test, and clients of the cluster in the shell's $KVRAFT_ENDPOINTS, are redirected to it too.
     """
-    with _testing("MemoryStore")() as store:
-        for module in ("kvraft_client.variables", "kvraft_client.credential"):
-            for name in import_module(module).VARIABLES.values():
-                monkeypatch.delenv(name, raising=False)
-        monkeypatch.setenv(ENDPOINTS, store.endpoints)
-        isolated = import_module("kvraft_client.testing.isolation").isolated
-        with isolated(store, pytestconfig.stash.get(_OUTER_ENDPOINTS, [])):
-            yield store
+    with _testing("MemoryStore")() as store, _isolated(store.endpoints, monkeypatch, pytestconfig):
+        yield store
 
 
 @pytest.fixture(scope=_scope)
@@ -86,17 +106,21 @@ def _kvraft_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 @pytest.fixture
 def kvraft_cluster(
-    _kvraft_nodes: "LocalCluster", request: pytest.FixtureRequest
+    _kvraft_nodes: "LocalCluster", monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
 ) -> Iterator["LocalCluster"]:
-    """A local three-node cluster with fault injection.
+    """A local three-node cluster with fault injection, which replaces the application's cluster.
+
+    $KVRAFT_ENDPOINTS points to this cluster, also in child processes, and the shell's credentials
+    are hidden. Existing clients are redirected as by `kvraft_store`.
 
     Each test gets a new cluster, unless the ini file sets `kvraft_cluster_scope = session`. A
     shared cluster is healed after each test, and keeps its data.
     """
-    yield _kvraft_nodes
+    with _isolated(_kvraft_nodes.endpoints, monkeypatch, pytestconfig):
+        yield _kvraft_nodes
     # pytest shows this output if the test fails.
     print(f"logs of the kvraft nodes: {_kvraft_nodes.folder}/*.log")  # noqa: T201
-    if request.config.getini(SCOPE) != "function":
+    if pytestconfig.getini(SCOPE) != "function":
         _kvraft_nodes.heal()
 
 

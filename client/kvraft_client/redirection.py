@@ -1,4 +1,4 @@
-"""Lets a test fixture redirect existing and new clients to an in-memory store."""
+"""Lets a test fixture redirect existing and new clients to its store or cluster."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -8,18 +8,16 @@ from weakref import WeakSet
 from kvraft_client.config import ClientConfig
 
 Rule = Callable[[ClientConfig], ClientConfig]
-"""A function that decides whether a test redirects a client. It returns a configuration for an
-in-memory store, or the client's own configuration unchanged.
+"""A function that decides whether a test redirects a client. It returns a configuration for the
+test's store or cluster, or the client's own configuration unchanged.
 """
 
 
 class Redirectable(Protocol):
-    """A client whose connections can be redirected to an in-memory store."""
+    """A client whose connections can be redirected by a test."""
 
     def reconfigure(self) -> None:
-        """Switch to or from an in-memory store, after a test has started or stopped redirecting
-        clients.
-        """
+        """Switch endpoints, after a test has started or stopped redirecting clients."""
 
 
 _clients: WeakSet[Redirectable] = WeakSet()
@@ -28,14 +26,14 @@ _rules: list[Rule] = []
 
 def register(client: Redirectable) -> None:
     """Register a client, so that it is reconfigured whenever a test starts or stops redirecting
-    clients to an in-memory store.
+    clients.
     """
     _clients.add(client)
 
 
 def redirected(config: ClientConfig) -> ClientConfig:
     """Return the configuration that a client should use now. This is `config`, unless a test is
-    redirecting clients to an in-memory store.
+    redirecting clients.
     """
     return _rules[-1](config) if _rules else config
 

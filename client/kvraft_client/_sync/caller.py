@@ -622,7 +622,8 @@ class Caller:
         """
         with self.lock:
             is_new = credential.token != self.config.credential.token
-            self._own_config = replace(self._own_config, credential=credential)
+            if not self.config.is_redirected:
+                self._own_config = replace(self._own_config, credential=credential)
             self.config = replace(self.config, credential=credential)
             keys = [key for key in self._channels if is_new and isinstance(key, str)]
             channels = [self._channels.pop(key) for key in keys]
@@ -812,20 +813,18 @@ class Caller:
             backend.shielded(partial(channel.close, why))
 
     def reconfigure(self) -> None:
-        """Switch to or from the in-memory store of a test fixture, and discard all knowledge of the
-        previous cluster.
+        """Switch to or from the store or cluster of a test fixture, and discard all knowledge of
+        the previous cluster.
         """
         config = redirection.redirected(self._own_config)
         if config == self.config or self._closed:
             return
         with self.lock:
             self.config, self.now = config, config.clock
-            # The new endpoint tracker needs the old addresses, because calls in progress still
-            # refer to those addresses.
-            self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
+            self._endpoints = self._endpoints.successor(config.endpoints)
             self._needs_login = config.credential.needs_login
             self._budget = RetryBudget()
-            self.recovery.outage.failures.clear()
+            self.recovery.served()
             channels = list(self._channels.values())
             self._channels.clear()
             if self._discovery is not None:

@@ -326,6 +326,8 @@ class Endpoints:
         if cluster_id == 0 or known.cluster_id == cluster_id == self.cluster_id:
             return True  # A node that does not know its cluster ID yet reports 0.
         if self.cluster_id == 0:
+            if address not in self.addresses:
+                return False  # A late response from the cluster that preceded a redirection.
             self.cluster_id = cluster_id
         known.has_left = cluster_id != self.cluster_id and (
             known.has_left or known.cluster_id == self.cluster_id
@@ -354,6 +356,14 @@ class Endpoints:
             return ""
         verb = "is" if len(others) == 1 else "are"
         return f"{', '.join(others)} {verb} in a different cluster than {own[0]}"
+
+    def successor(self, addresses: Sequence[str]) -> "Endpoints":
+        """Return a tracker for another cluster's endpoints. It accepts reports about this tracker's
+        addresses too, because calls to them may still be in progress.
+        """
+        tracker = Endpoints([*addresses, *self._known], self._quiet_s)
+        tracker.use(dict.fromkeys(addresses))
+        return tracker
 
     def recall(self, other: "Endpoints") -> None:
         """Copy the endpoints in use and their cluster IDs from another instance."""

@@ -1,49 +1,47 @@
-"""Redirects an application's clients, including existing clients, to a test's in-memory store."""
+"""Redirects an application's clients, including existing clients, to a test's store or cluster."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
 from kvraft_client import shared
-from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig
-from kvraft_client.credential import ANONYMOUS, Credential
+from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig, parse_endpoints
+from kvraft_client.credential import ANONYMOUS
+from kvraft_client.environment import boot_time
+from kvraft_client.policy.retry import RetrySettings
 from kvraft_client.redirection import redirecting
 from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
-
-def _in_test(config: ClientConfig) -> Credential:
-    """Return the credential that a redirected client uses during a test. The client keeps its
-    credential only if it was configured for an in-memory store, because such a store does not know
-    a real cluster's users.
-    """
-    return config.credential if config.endpoints[0].startswith(MEMORY) else ANONYMOUS
+_in_use: set[str] = set()
+"""The addresses of the running test's fixtures. Their clients are never redirected, so that a test
+can address a single node, or use both a store and a cluster.
+"""
 
 
 @contextmanager
-def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
-    """Redirect an application's clients to a test's in-memory store during a `with` block.
+def isolated(endpoints: str, replaced: Iterable[str]) -> Iterator[None]:
+    """Redirect an application's clients to a test's `endpoints` during a `with` block.
 
     The redirection applies to clients of the endpoints listed in `replaced`, and to clients of
-    earlier tests' stores. Cached settings and the process-wide shared clients are reset.
+    earlier tests' stores and clusters. Cached settings and the process-wide shared clients are
+    reset.
     """
+    own = parse_endpoints(endpoints)
+    store = MemoryStore.at(endpoints) if endpoints.startswith(MEMORY) else None
     addresses = {each for text in replaced for each in SEPARATOR.split(text)} - {MEMORY}
 
     def rule(config: ClientConfig) -> ClientConfig:
-        if not any(each in addresses or each in stand_ins for each in config.endpoints):
+        given = config.endpoints
+        is_replaced = not addresses.isdisjoint(given) or ",".join(given) in stand_ins
+        if not is_replaced or _in_use.issuperset(given):
             return config
+        config = _for_cluster(config) if store is None else _for_store(config, store)
         return replace(
-            config,
-            redirect=store.endpoints,
-            memory=NETWORK,
-            network=None,
-            cluster="",
-            credential=_in_test(config),
-            clock=store.now,
-            retry=RETRY,
-            discover=False,
+            config, endpoints=own, is_redirected=True, network=None, credentials=None, cluster=""
         )
 
     shared.close()
+    _in_use.update(own)
     try:
         with redirecting(rule):
             try:
@@ -51,4 +49,17 @@ def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
             finally:
                 shared.close()
     finally:
-        stand_ins.add(store.endpoints)
+        _in_use.difference_update(own)
+        stand_ins.add(endpoints)
+
+
+def _for_store(config: ClientConfig, store: MemoryStore) -> ClientConfig:
+    if config.memory is None:  # An in-memory store does not know a real cluster's users.
+        config = replace(config, credential=ANONYMOUS)
+    return replace(config, memory=NETWORK, clock=store.now, retry=RETRY, discover=False)
+
+
+def _for_cluster(config: ClientConfig) -> ClientConfig:
+    if config.memory is not None:
+        config = replace(config, memory=None, clock=boot_time, retry=RetrySettings())
+    return replace(config, credential=ANONYMOUS)

@@ -43,8 +43,8 @@ _LOG = logging.getLogger("kvraft_client")
 Result = TypeVar("Result")
 
 stand_ins: set[str] = set()
-"""Addresses of the in-memory stores that were created automatically, by the pytest fixture or for
-the `memory:` endpoint. Each test redirects the clients of these stores to its own store.
+"""The endpoints of the stores and clusters that were created automatically, by a pytest fixture or
+for the `memory:` endpoint. Each test redirects their clients to its own store or cluster.
 """
 
 
@@ -246,7 +246,7 @@ only attempt gets the whole timeout of its call, so that a pause of the process 
 def settings_for(config: ClientConfig) -> ClientConfig:
     """Return the client configuration for a `memory:` endpoint, which uses the store's clock."""
     config = replace(config, memory=NETWORK)
-    if redirected(config).redirect:
+    if redirected(config).is_redirected:
         return config
     store = MemoryStore.at(config.endpoints[0])
     clock = store.now if config.clock is boot_time else config.clock

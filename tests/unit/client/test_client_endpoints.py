@@ -40,9 +40,48 @@ def test_an_ipv6_address_without_brackets_gets_the_right_form(given, advice):
 
 
 def test_other_address_forms_of_grpc_are_passed_on():
-    given = ("[::1]:4379", "ipv4:10.0.0.1:4379", "dns:node:4379")
+    given = (
+        "[::1]:4379", "[fe80::7%eth0]:4379", "ipv4:10.0.0.1:4379", "ipv6:[::1]:4379",
+        "dns:node:4379", "dns:4379", "shop_n1-0.svc.:4379", "10.0.0.1.example:4379", "127.1:4379",
+        "unix:node:4379",
+    )  # fmt: skip
 
     assert parse_endpoints(given) == given
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ("127.0.0.1:4379:4380", "extra colon"),
+        ("127.0.0.1::4379", "extra colon"),
+        ("127.0.0.1:4379127.0.0.1:4389", "extra colon"),
+        ("n1:4379:n2:4379", "extra colon"),
+        ("[::1]:4379:4380", "extra colon"),
+        ("dns:node:4379:4380", "extra colon"),
+        ("http:node:4379", "extra colon"),
+        ("[::1:4379", "brackets"),
+        ("::1]:4379", "brackets"),
+        ("[127.0.0.1]:4379", "brackets"),
+        ("[::g]:4379", "brackets"),
+        ("127.0.0.256:4379", "IPv4"),
+        ("127.0.0.0.1:4379", "IPv4"),
+        ("10.0.1:4379", "IPv4"),
+        ("127.0..1:4379", "valid name"),
+        ("${HOST}:4379", "valid name"),
+        ("*:4379", "valid name"),
+        ("node\x1b:4379", "valid name"),
+        ("\ufeffnode:4379", "valid name"),
+        (":4379", "host is missing"),
+        ("[::1]", "port is missing"),
+        ("node:", "port is missing"),
+        ("node:43790000", "65535"),
+        ("http://node:4379", "scheme"),
+    ],
+)
+def test_a_mistyped_endpoint_is_refused_with_the_cause(given, cause):
+    with pytest.raises(InvalidRequest, match=cause) as refused:
+        parse_endpoints(f"a:1,{given}")
+    assert repr(given) in str(refused.value)
 
 
 @pytest.mark.parametrize("given", ['"a:1"', "n1=a:1,n2=b:1", "me@a:1"])

@@ -1,0 +1,64 @@
+"""Recognizes mistyped endpoints, which gRPC would only report as unreachable."""
+
+import re
+
+_USUAL_PORT = 4379
+_RESOLVER = re.compile(r"^(dns|ipv4|ipv6):(?=.*:)")
+"""The prefix with which a gRPC target can select its name resolver."""
+_SOCKET = re.compile(r"(unix|unix-abstract|vsock):[^/]+")
+"""The start of a gRPC target that names a local socket instead of a host."""
+_PORT = re.compile(r"0*([0-9]{1,5})")
+_HOST_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?")
+_DOTTED_NUMBERS = re.compile(r"[0-9]+(\.[0-9]+){2,}\.?")
+
+
+def endpoint_problem(endpoint: str) -> str | None:
+    """Return the reason why an endpoint is not a valid HOST:PORT, or None if it is valid."""
+    if "://" in endpoint:
+        return "omit the URL's scheme and path"
+    address = _RESOLVER.sub("", endpoint)
+    host, colon, port = address.rpartition(":")
+    for bare, its_port in ((host, port), (address, _USUAL_PORT)):
+        if _is_ipv6(bare):
+            return f"an IPv6 address needs brackets, [{bare}]:{its_port}"
+    if not colon or not port or _is_bracketed_ipv6(address):
+        return f"the port is missing; nodes use {_USUAL_PORT} by default"
+    number = _PORT.fullmatch(port)
+    if number is None or not 0 < int(number[1]) < 1 << 16:
+        return "the port must be a number from 1 to 65535"
+    return None if _is_bracketed_ipv6(host) or _SOCKET.fullmatch(host) else _host_problem(host)
+
+
+def _host_problem(host: str) -> str | None:
+    if not host:
+        return "the host is missing"
+    if ":" in host.rpartition("]")[2] and host.count("[") == host.count("]"):
+        return "it has an extra colon; give each endpoint one port, and separate them with commas"
+    if "[" in host or "]" in host:
+        return f"brackets must enclose an IPv6 address, as in [::1]:{_USUAL_PORT}"
+    if not _HOST_NAME.fullmatch(host):
+        return "the host is neither a valid name nor an IP address"
+    if _DOTTED_NUMBERS.fullmatch(host) and not _is_ipv4(host):
+        return "an IPv4 address has four numbers from 0 to 255"
+    return None
+
+
+def _is_ipv4(host: str) -> bool:
+    numbers = host.split(".")
+    return len(numbers) == 4 and all(each and int(each) < 256 for each in numbers)
+
+
+def _is_bracketed_ipv6(host: str) -> bool:
+    return host.startswith("[") and host.endswith("]") and _is_ipv6(host[1:-1])
+
+
+def _is_ipv6(host: str) -> bool:
+    if host.count(":") < 2 or not host.isprintable():
+        return False
+    from ipaddress import AddressValueError, IPv6Address  # noqa: PLC0415 - rarely needed
+
+    try:
+        IPv6Address(host)
+    except AddressValueError:
+        return False
+    return True
