@@ -14,6 +14,8 @@ from kvraft_chaos.run.session import run
 
 CHECKERS = {
     "local-reads": "linearizability",
+    "minority-writes": "split-brain",
+    "minority-leases": "split-brain",
     "no-fence": "fences",
     "no-identity": "effects",
     "check-then-set": "linearizability",
@@ -35,7 +37,7 @@ def test_every_control_is_listed_with_its_checker():
 
 @pytest.mark.parametrize(
     ("name", "http"),
-    [*((name, False) for name in sorted(NEGATIVES)), ("no-identity", True)],
+    [*((name, False) for name in sorted(NEGATIVES)), ("no-identity", True), ("local-reads", True)],
 )
 def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, progress):
     progress(f"{name}: {NEGATIVES[name].sentence}")
@@ -43,10 +45,8 @@ def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, p
     directory = run(plan, tmp_path / "run", Event(), unseen, proxies=lambda: nullcontext(proxies))
     judgement = judge(directory)
     judged = [each for each in judgement.findings if each.checker == CHECKERS[name]]
-    if any("the machine is too busy" in each.sentence for each in judged):
-        pytest.skip("the machine is too busy")
 
-    assert judgement.verdict is Verdict.INVALID
+    assert judgement.verdict is Verdict.INVALID, judgement.findings
     invalid = [each for each in judged if each.verdict is Verdict.INVALID]
     assert invalid, [f"{each.checker}: {each.sentence}" for each in judgement.findings]
     progress(invalid[0].sentence)

@@ -1,6 +1,7 @@
 """Creates clients with the credentials and the cluster name that a cluster requires."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -8,6 +9,7 @@ import grpc
 import grpc.aio
 
 from kvraft_chaos.http_channel import HttpNodes
+from kvraft_chaos.responders import Responders
 from kvraft_client import AsyncClient, Client
 from kvraft_client.config import configure
 from kvraft_client.credential import VARIABLES
@@ -28,6 +30,8 @@ class Access:
     """Maps each proxy's address to the host name of the node behind it, for TLS verification."""
     http: bool = False
     """Whether asyncio clients connect to the nodes' HTTP listeners instead of using gRPC."""
+    responders: Responders | None = None
+    """Tracks the node that last responded to an asyncio client."""
 
     def client(self, endpoints: str | Sequence[str], **more: Any) -> Client:
         """Create a blocking client."""
@@ -35,16 +39,26 @@ class Access:
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
         """Create an asyncio client."""
+        network = self._async_dials()
+        if self.responders is not None:
+            network = self.responders.watched(network)
         if self.http:  # HTTP has no sessions, so retries are deduplicated by idempotency key
-            return AsyncClient(endpoints, network=HttpNodes(), sessions=False, token="", **more)
-        return AsyncClient(endpoints, network=self._dials(grpc.aio), **self._arguments, **more)
+            return AsyncClient(endpoints, network=network, sessions=False, token="", **more)
+        return AsyncClient(endpoints, network=network, **self._arguments, **more)
 
     def channel(self, address: str, options: Options) -> grpc.Channel:
         """Open a channel to one node."""
-        tls: dict[str, Any] = {name: self.given.get(name) for name in ("ca", "cert", "key")}
-        credentials = configure(address, **tls).credentials
-        channel: grpc.Channel = self._dials(grpc)(address, credentials, options)
+        channel: grpc.Channel = self._dials(grpc)(address, self._credentials(address), options)
         return channel
+
+    @asynccontextmanager
+    async def async_channel(self, address: str, options: Options) -> AsyncIterator[Any]:
+        """Yield an asyncio channel to one node, and close the channel afterwards."""
+        channel = self._async_dials()(address, self._credentials(address), options)
+        try:
+            yield channel
+        finally:
+            await channel.close()
 
     def logged_in(self, endpoints: Sequence[str]) -> "Access":
         """Log in, and return a client factory that uses the resulting token as its credential.
@@ -65,6 +79,13 @@ class Access:
     @property
     def _arguments(self) -> dict[str, Any]:
         return {"token": "", **self.given}
+
+    def _credentials(self, address: str) -> Credentials:
+        tls: dict[str, Any] = {name: self.given.get(name) for name in ("ca", "cert", "key")}
+        return configure(address, **tls).credentials
+
+    def _async_dials(self) -> Callable[[str, Any, Options], Any]:
+        return HttpNodes() if self.http else self._dials(grpc.aio)
 
     def _dials(self, module: Any) -> Callable[[str, Any, Options], Any]:
         """Return a function that opens gRPC channels with `module`, which is `grpc` or

@@ -260,6 +260,9 @@ class ChaosCluster(ObservedCluster):
         node = self.nodes[name]
         return self.endpoint(name) if node.http_listen is None else node.listen
 
+    def probe_address(self, name: str) -> str:
+        return self.nodes[name].http_listen or self.nodes[name].listen
+
     def __enter__(self) -> Self:
         atexit.register(self.stop)
         try:

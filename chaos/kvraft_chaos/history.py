@@ -240,19 +240,29 @@ NUMBERS = {
     "process": "one for each thread or task",
 }
 """The integer fields of an event, each with a description for use in error messages."""
+JEPSEN_AS_JSON = (
+    "; if these are Jepsen's events converted to JSON, give Jepsen's own history.edn or "
+    "history.txt instead, because its operations and values differ too"
+)
+
+
+def _resembles_jepsen(given: dict[str, Any]) -> bool:
+    has_fields = "time_ns" not in given and {"process", "type", "f"} <= given.keys()
+    return has_fields and ("time" in given or given["f"] in ("read", "write"))
 
 
 def _event(given: Any, where: str, *, expected_index: int) -> Event:
     if not isinstance(given, dict):
         raise HistoryError(f"{where}: an event must be an object, not {type(given).__name__}")
     unknown = given.keys() - Event.__dataclass_fields__.keys()
+    hint = JEPSEN_AS_JSON if _resembles_jepsen(given) else ""
     if unknown:
         known = ", ".join(Event.__dataclass_fields__)
-        raise HistoryError(f"{where}: unknown fields {sorted(unknown)}: an event has {known}")
+        raise HistoryError(f"{where}: unknown fields {sorted(unknown)}: an event has {known}{hint}")
     for field, meaning in NUMBERS.items():
         if not isinstance(given.get(field), int):
             is_not = f"not {given[field]!r}" if field in given else "but is missing"
-            raise HistoryError(f"{where}: {field} must be an integer, {is_not} ({meaning})")
+            raise HistoryError(f"{where}: {field} must be an integer, {is_not} ({meaning}){hint}")
     if given.get("type") not in EVENT_TYPES:
         raise HistoryError(f"{where}: unknown event type {given.get('type')!r}: {TYPES}")
     if not isinstance(given.get("f"), str):
@@ -292,7 +302,7 @@ def operations(events: Iterable[Event]) -> list[Operation]:
             words = f"completes {event.f} {event.key}, but its open call is: {is_open}"
             raise HistoryError(f"{where} {words}")
         if event.type == "ok":
-            found.append(_operation(invoke, event.index, event.value))
+            found.append(_operation(invoke, event.index, event.value, event.node))
         elif event.type == "info":
             retired.add(event.process)
             found.append(_operation(invoke, None, None))
@@ -312,7 +322,9 @@ def require_one_clock(events: Iterable[Event]) -> None:
         before_ns = event.time_ns
 
 
-def _operation(invoke: Event, completed: int | None, result: Any) -> Operation:
+def _operation(
+    invoke: Event, completed: int | None, result: Any, node: str | None = None
+) -> Operation:
     return Operation(
         invoke.process,
         invoke.f,
@@ -321,5 +333,5 @@ def _operation(invoke: Event, completed: int | None, result: Any) -> Operation:
         result,
         invoke.index,
         completed,
-        invoke.node,
+        node or invoke.node,
     )

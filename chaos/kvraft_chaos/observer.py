@@ -89,11 +89,7 @@ class NodeClient:
         request = kv_pb2.CompareAndSetRequest(
             key=key.encode(), value=value.encode(), expect=kv_pb2.Expect(**wanted)
         )
-        answer = self._unary(rpc.COMPARE_AND_SET, request, timeout_s)
-        if answer.succeeded:
-            return {"succeeded": True, "mod_revision": answer.entry.mod_revision}
-        current = entry_json(answer.entry) if answer.HasField("entry") else None
-        return {"succeeded": False, "current": current}
+        return cas_json(self._unary(rpc.COMPARE_AND_SET, request, timeout_s))
 
     def delete(self, key: str, timeout_s: float) -> dict[str, Any]:
         answer = self._unary(rpc.DELETE, kv_pb2.DeleteRequest(key=key.encode()), timeout_s)
@@ -172,6 +168,14 @@ def entry_json(entry: Any) -> dict[str, Any]:
     return {"value": entry.value.decode(), "mod_revision": entry.mod_revision}
 
 
+def cas_json(response: kv_pb2.CompareAndSetResponse) -> dict[str, Any]:
+    """Convert a compare-and-set's response to the result that a history records."""
+    if response.succeeded:
+        return {"succeeded": True, "mod_revision": response.entry.mod_revision}
+    current = entry_json(response.entry) if response.HasField("entry") else None
+    return {"succeeded": False, "current": current}
+
+
 # -- Nodes' status, and waiting for a state
 
 
@@ -244,6 +248,14 @@ class ObservedCluster(Target):
     def direct(self, name: str) -> NodeClient:
         """Open a new connection to a node that bypasses the proxy."""
         return NodeClient(name, self._direct[name], self.access)
+
+    def probe_address(self, name: str) -> str:
+        """Return the node's own address for the clients' protocol, which no fault disrupts."""
+        return self._direct[name]
+
+    def voters(self) -> tuple[str, ...]:
+        """Return the nodes that count towards a majority."""
+        return self.names
 
     def pids(self) -> list[int]:
         """Return the process IDs of the nodes that run on this machine."""

@@ -245,6 +245,11 @@ class ExternalCluster(FaultProxy):
         """Return the faults that are possible on this cluster with the operator's commands."""
         return possible(self._commands)
 
+    def voters(self) -> tuple[str, ...]:
+        with self._client() as client:
+            learners = {name for status in client.status() for name in status.learners}
+        return tuple(name for name in self.names if name not in learners)
+
     def act(self, action: str, node: str, peer: str = "") -> None:
         """Run the operator's command that performs an action, such as `kill`, on a node."""
         values = {"node": node, "host": self.host(node)}

@@ -13,16 +13,17 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NoReturn, cast
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from kvraft import platforms
-from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.transport.tcp import PeerTransport
+from kvraft.consensus.interface import Application, Consensus, LinkListener
+from kvraft.consensus.transport.framing import Address
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import OpenDisk
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
+from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
 from kvraft.scheduler import Priority, Scheduler
@@ -51,10 +52,53 @@ def log_event(text: str, *, warning: bool = False) -> None:
     logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
 
 
+T = TypeVar("T")
+BuildConsensus = Callable[[Application], Consensus]
+
+
+class Engine(Consensus, Protocol):
+    """The consensus engine as a node runs it. `RaftEngine` documents the methods."""
+
+    def start(self) -> None: ...
+
+    def stop(self) -> None: ...
+
+    def on_durable(self, sequence: int) -> None: ...
+
+
+class Transport(Protocol):
+    """The connections to a node's peers. `PeerTransport` documents the methods."""
+
+    address: Address
+
+    @property
+    def counters(self) -> Mapping[str, int]: ...
+
+    async def start(self, consensus: LinkListener) -> None: ...
+
+    async def close(self) -> None: ...
+
+    def failures(self) -> list[Problem]: ...
+
+    def send(self, peer: str, message: bytes, *, bulk: bool) -> bool: ...
+
+    def flush(self) -> None: ...
+
+    def corked(self, work: Callable[[T], None], argument: T) -> None: ...
+
+    def dial_at(self, peer: str, address: str) -> None: ...
+
+    def dial_now(self, peer: str) -> None: ...
+
+    def forget(self, peer: str) -> None: ...
+
+    def reset(self, peer: str, reason: str, *, warning: bool = False) -> None: ...
+
+
 class MeasuredEngine:
     """Wraps the Raft engine, to run its network and disk callbacks at consensus priority."""
 
-    def __init__(self, engine: RaftEngine, scheduler: Scheduler, transport: PeerTransport) -> None:
+    def __init__(self, engine: Engine, scheduler: Scheduler, transport: Transport) -> None:
         self._engine, run = engine, partial(scheduler.run, Priority.CONSENSUS)
         self.on_message = partial(run, engine.on_message)
         # Sending the acknowledgements at once saves a loop iteration for each write.
@@ -69,12 +113,13 @@ class Driver:
 
     def __init__(
         self,
-        build_replica: "Callable[[Driver], Replica]",
+        build_replica: "Callable[[Driver, BuildConsensus], Replica]",
         *,
+        build_engine: "Callable[[Driver, Application], Engine]",
         tick_ms: int,
         disk: OpenDisk,
         writer: LogWriter,
-        transport: PeerTransport,
+        transport: Transport,
         leave: Callable[[], None],
         memory_limit: int,
     ) -> None:
@@ -97,8 +142,13 @@ class Driver:
         self.send, self.flush, self.reset = transport.send, transport.flush, transport.reset
         self.dial_at, self.dial_now = transport.dial_at, transport.dial_now
         self.forget = transport.forget
-        self.replica = build_replica(self)
-        self.engine = cast("RaftEngine", self.replica.consensus)
+        self.engine: Engine
+
+        def build_consensus(application: Application) -> Engine:
+            self.engine = build_engine(self, application)
+            return self.engine
+
+        self.replica = build_replica(self, build_consensus)
         self.measured_engine = MeasuredEngine(self.engine, self.scheduler, transport)
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)

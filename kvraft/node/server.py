@@ -48,7 +48,15 @@ from kvraft.net.tls import Certificates, TlsError
 from kvraft.node.address_monitor import AddressMonitor
 from kvraft.node.audit_output import AuditOutput
 from kvraft.node.config_monitor import ConfigMonitor
-from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
+from kvraft.node.driver import (
+    GOES_ON,
+    BuildConsensus,
+    Driver,
+    Engine,
+    Transport,
+    log_event,
+    start_again,
+)
 from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
 from kvraft.node.garbage import limit_pauses
@@ -349,6 +357,7 @@ class Server:
         self._transport, allowed = self._build_transport(), allowed_bytes()
         self._driver = Driver(
             partial(self._build_replica, allowed),
+            build_engine=partial(self._build_engine, allowed),
             tick_ms=self._timing.tick_ms,
             disk=self._disk,
             writer=self._writer,
@@ -358,12 +367,12 @@ class Server:
         )
         self._replica, self._engine = self._driver.replica, self._driver.engine
 
-    def _build_replica(self, allowed: int, driver: Driver) -> Replica:
+    def _build_replica(self, allowed: int, driver: Driver, consensus: BuildConsensus) -> Replica:
         config, disk = self._config, self._disk
         return Replica(
             config.name,
             driver,
-            partial(self._build_engine, allowed, driver),
+            consensus,
             election_ms=self._timing.election_min_ms,
             version=version("kvraft"),
             limits=limits_within(allowed),
@@ -375,9 +384,7 @@ class Server:
             requires_access=config.require_access_control,
         )
 
-    def _build_engine(
-        self, memory_limit: int, driver: Driver, application: Application
-    ) -> RaftEngine:
+    def _build_engine(self, memory_limit: int, driver: Driver, application: Application) -> Engine:
         config, disk = self._config, self._disk
         on_disk = disk.directory.identity
         identity = NodeIdentity(
@@ -414,7 +421,7 @@ class Server:
             ),
         )
 
-    def _build_transport(self) -> PeerTransport:
+    def _build_transport(self) -> Transport:
         config = self._config
         tls = self._peer_tls
         if self._shares_ca():

@@ -9,7 +9,7 @@ from typer.main import get_command
 
 from kvraft.cli.app import app
 from kvraft_chaos.negatives.catalogue import NEGATIVES
-from kvraft_chaos.nemesis.plan import FAULTS
+from kvraft_chaos.run.request import catalogue
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from scripts.reference.markdown import fenced, table
 
@@ -36,7 +36,8 @@ def _chaos_catalogue() -> Iterator[str]:
     yield table(("workload", "clients", "what they do, and what must hold"), rows)
     yield "## Chaos faults"
     yield "These are the values of `kvraft chaos run --faults`."
-    yield table(("fault", "effect"), ((f"`{it.name}`", it.sentence) for it in FAULTS.values()))
+    faults = catalogue()["faults"]
+    yield table(("fault", "effect"), ((f"`{it['name']}`", str(it["sentence"])) for it in faults))
     yield "## Negative controls"
     yield "These are the values of `kvraft chaos run --negative`."
     rows = ((f"`{it.name}`", it.sentence, f"`{it.workload}`") for it in NEGATIVES.values())

@@ -532,8 +532,9 @@ def described(operation: Operation) -> str:
     argument = "" if operation.argument in (None, {}) else f" {shortened(operation.argument)}"
     ended = "" if operation.completed is None else f" to {operation.completed}"
     answer = "unknown" if operation.completed is None else shortened(operation.result)
+    node = "" if operation.node is None else f"node {operation.node}, "
     return (
-        f"{operation.f}{argument} -> {answer} (process {operation.process}, "
+        f"{operation.f}{argument} -> {answer} ({node}process {operation.process}, "
         f"events {operation.invoked}{ended})"
     )
 

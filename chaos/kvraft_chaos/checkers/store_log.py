@@ -32,6 +32,11 @@ class TimedCall:
         return self.invoke.key or ""
 
     @property
+    def node(self) -> str | None:
+        """The node that answered the call, or to which it was sent, if the history names one."""
+        return (self.end or self.invoke).node or self.invoke.node
+
+    @property
     def argument(self) -> dict[str, Any]:
         return self.invoke.value or {}
 

@@ -46,12 +46,15 @@ class Finding:
     """The longest valid sequence of operations before the violation, as positions in the
     history.
     """
+    calls: Sequence[str] = ()
+    """The conflicting calls, each as a line of text with its time and its node."""
 
     def __post_init__(self) -> None:
         """Escape control characters, so that a key with a newline cannot add
         lines to the output.
         """
         object.__setattr__(self, "sentence", printable(self.sentence))
+        object.__setattr__(self, "calls", tuple(map(printable, self.calls)))
 
     def in_doubt(self, reason: str) -> "Finding":
         """Return a copy of this finding with the verdict UNKNOWN, and with `reason` in its

@@ -1,11 +1,8 @@
 """Negative controls: nodes and clients with a deliberate bug that the checkers must detect."""
 
-import asyncio
 import sys
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from kvraft_chaos.access import Access
 from kvraft_chaos.cluster import KVRAFT
@@ -23,11 +20,6 @@ index.
 def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
     """Create a normal client, which uses all nodes and sends a request ID with each write."""
     return access.async_client(endpoints)
-
-
-def pinned(access: Access, endpoints: Sequence[str], number: int) -> AsyncClient:
-    """Create a client that uses only one node, so that it cannot fail over during a partition."""
-    return access.async_client(endpoints[number % len(endpoints)])
 
 
 def nameless(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
@@ -86,56 +78,15 @@ class CheckThenSet(Performer):
         return Answer("ok", {"succeeded": True, **written.result})
 
 
-class Impatient(Performer):
-    """A correct client with a short timeout, so that it makes many calls during a partition."""
-
-    def __init__(self, client: AsyncClient, patience_s: float) -> None:
-        """`patience_s` is the timeout. It must exceed the duration of a call without faults."""
-        super().__init__(client)
-        self._patience_s = patience_s
-
-    async def perform(self, call: Call) -> Answer:
-        """Perform a call with the short timeout. A write that times out may still take effect."""
-        try:
-            async with asyncio.timeout(self._patience_s):
-                return await super().perform(call)
-        except TimeoutError:
-            told = f"no response within {self._patience_s} s"
-            return Answer("fail" if self._handlers[call.f].reads else "info", error=told)
+# -- The controls. Those with a bug in the nodes use the clients of an ordinary run
 
 
-class PausingHolder(Performer):
-    """A correct client that pauses before its first fenced write, until it has lost its lock.
-
-    The client pauses itself because a pause from the fault plan might occur while it holds no lock.
-    The plan still needs a `pause-client` step, because the runner otherwise puts all clients on one
-    event loop.
-    """
-
-    _has_paused = False
-
-    async def perform(self, call: Call) -> Answer:
-        """Block the client's event loop once, which also stops the renewal of its leases."""
-        if call.f == "fenced_put" and not self._has_paused:
-            self._has_paused = True
-            time.sleep(PAUSE_MS / 1000)  # noqa: ASYNC251 - blocking is the fault
-        return await super().perform(call)
-
-
-LOCAL_PATIENCE_S = 0.3
-"""Client timeout in the test with nodes that serve stale local reads. It is far above the 0.01 s
-that a call takes without faults.
-"""
-PLAIN_PATIENCE_S = 0.4
-"""Client timeout in the test with unmodified PySyncObj. That library replicates every 0.1 s, so a
-write takes about 0.2 s.
-"""
 PAUSE_MS = 1_600
 """Duration of a client pause. It exceeds the workload's lock TTL of 1 s, so the lock expires."""
 
 
-def _double(module: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", f"kvraft_chaos.negatives.{module}")
+def _double(module: str, *arguments: str) -> tuple[str, ...]:
+    return (sys.executable, "-m", f"kvraft_chaos.negatives.{module}", *arguments)
 
 
 def _paused(*clients: int, at_ms: int) -> tuple[Step, ...]:
@@ -153,8 +104,22 @@ _ALL = (
         duration_ms=4_500,
         steps=(Step(600, 3_600, "isolate-leader"),),
         command=_double("local_reads"),
-        connect=pinned,
-        performer=partial(Impatient, patience_s=LOCAL_PATIENCE_S),
+    ),
+    Negative(
+        name="minority-writes",
+        sentence="nodes without a quorum acknowledge compare-and-set calls",
+        workload="register",
+        duration_ms=4_500,
+        steps=(Step(600, 3_600, "isolate-leader"),),
+        command=_double("minority", "writes"),
+    ),
+    Negative(
+        name="minority-leases",
+        sentence="nodes without a quorum grant leases",
+        workload="register",
+        duration_ms=4_500,
+        steps=(Step(600, 3_600, "isolate-leader"),),
+        command=_double("minority", "leases"),
     ),
     Negative(
         name="no-fence",
@@ -163,7 +128,6 @@ _ALL = (
         duration_ms=4_500,
         steps=(*_paused(0, 1, 2, at_ms=600), *_paused(3, 4, 5, at_ms=2_500)),
         command=_double("no_fence"),
-        performer=PausingHolder,
     ),
     Negative(
         name="no-identity",
@@ -193,11 +157,9 @@ _ALL = (
         name="plain-pysyncobj",
         sentence="plain PySyncObj: its own transport and journal, without kvraft's checks",
         workload="register",
-        duration_ms=5_000,
-        steps=(Step(600, 4_100, "isolate-leader"),),
+        duration_ms=7_000,
+        steps=(Step(600, 6_000, "isolate-leader"),),
         command=_double("plain_pysyncobj"),
-        connect=pinned,
-        performer=partial(Impatient, patience_s=PLAIN_PATIENCE_S),
     ),
 )
 

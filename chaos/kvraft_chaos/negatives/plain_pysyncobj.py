@@ -7,9 +7,9 @@ kvraft_chaos.negatives.plain_pysyncobj` takes the options of `kvraft serve`.
 import functools
 import sys
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, NoReturn, TypeVar
 from unittest.mock import patch
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
@@ -20,15 +20,14 @@ from pysyncobj.transport import TCPTransport
 import kvraft.node.server
 from kvraft.cli.admin.serve import main
 from kvraft.config import ServerConfig
-from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import (
     Application,
     Applied,
     BarrierDone,
-    Consensus,
     ConsensusStatus,
     Failure,
     Hello,
+    LinkListener,
     Listed,
     NotHandedOver,
     PeerStatus,
@@ -40,9 +39,11 @@ from kvraft.consensus.interface import (
     TransferDone,
 )
 from kvraft.consensus.transport.framing import Address
-from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.node.driver import Driver
+from kvraft.node.driver import Driver, Engine, Transport
+from kvraft.problems import Problem
+
+T = TypeVar("T")
 
 # -- PySyncObj's node, transport and replicated object
 
@@ -308,6 +309,30 @@ class PlainEngine:
     def start(self) -> None:
         """Do nothing, because PySyncObj replays its journal from the first entry by itself."""
 
+    def stop(self) -> None:
+        """Do nothing, because PySyncObj works only during a tick."""
+
+    def continue_applying(self) -> bool:
+        """Return False, because no workload has a command that is applied in several steps."""
+        return False
+
+    def bootstrap(self, without: Collection[str]) -> str:
+        del without
+        return "plain PySyncObj needs no bootstrap"
+
+    def confirm_move(self) -> str:
+        return "plain PySyncObj does not detect a moved data directory"
+
+    def hello(self) -> Hello:
+        return self._hello(self._name)
+
+    def on_message(self, *_arguments: Any, **_options: Any) -> NoReturn:
+        """Fail, because only kvraft's peer transport calls this method and those below."""
+        raise AssertionError("plain PySyncObj does not use kvraft's peer transport")
+
+    check_hello = on_introduced = on_piece = on_writable = on_dial_failed = on_message
+    on_outbound_up = on_outbound_down = on_inbound_up = on_inbound_down = on_message
+
     def tick(self) -> None:
         self._machine.doTick(0.0)
         stands = self.role, self._leader, self.term
@@ -359,7 +384,7 @@ class NoPeerPlane:
         """`address` is the peer address on which PySyncObj listens."""
         self.address = address
 
-    async def start(self, consensus: Consensus) -> None:
+    async def start(self, consensus: LinkListener) -> None:
         """Do nothing."""
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
@@ -369,7 +394,7 @@ class NoPeerPlane:
     def flush(self) -> None:
         """Do nothing."""
 
-    def forget(self, peer: str, *_more: object, **_options: object) -> None:
+    def forget(self, peer: str, *_more: Any, **_options: Any) -> None:
         """Raise an error, because PySyncObj manages the peer connections and this must not be
         called.
         """
@@ -377,11 +402,11 @@ class NoPeerPlane:
 
     reset = dial_at = dial_now = forget
 
-    def corked(self, work: Callable[[object], None], argument: object) -> None:
+    def corked(self, work: Callable[[T], None], argument: T) -> None:
         """Call the function directly, because this transport has no outgoing messages to batch."""
         work(argument)
 
-    def failures(self) -> list[str]:
+    def failures(self) -> list[Problem]:
         """Return no failures, because PySyncObj does not report unreachable peers."""
         return []
 
@@ -392,16 +417,11 @@ class NoPeerPlane:
 class PlainServer(kvraft.node.server.Server):
     """kvraft's server, with its consensus engine and peer transport replaced."""
 
-    def _build_engine(
-        self, _memory_limit: int, driver: Driver, application: Application
-    ) -> RaftEngine:
-        config = self._config
-        engine = PlainEngine(config, config.advertise, driver, application)
-        # The cast is safe, because the adapter implements every method that the server calls.
-        return cast("RaftEngine", engine)
+    def _build_engine(self, _memory_limit: int, driver: Driver, application: Application) -> Engine:
+        return PlainEngine(self._config, self._config.advertise, driver, application)
 
-    def _build_transport(self) -> PeerTransport:
-        return cast("PeerTransport", NoPeerPlane(self._config.peers[self._config.name]))
+    def _build_transport(self) -> Transport:
+        return NoPeerPlane(self._config.peers[self._config.name])
 
 
 if __name__ == "__main__":

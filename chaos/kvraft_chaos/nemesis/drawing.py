@@ -7,8 +7,9 @@ timing of client operations.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvraft_chaos.nemesis.fault import LONGEST_MS, SHORTEST_MS, Cost, Fault
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, PlanError, Step, known_fault
@@ -22,6 +23,20 @@ EVERY_MS = 1_300
 at once if they are allowed to overlap.
 """
 SHORTEST_RUN_MS = 2 * QUIET_MS + 1_000
+
+PARTITION = "partition"
+"""A name in `--faults` that stands for all of `PARTITIONS`."""
+PARTITIONS = ("isolate-leader", "isolate-follower", "halves")
+PARTITION_MS = 3_500
+"""Minimum duration of these partitions, in which the majority elects a leader and commits."""
+PARTITION_SENTENCE = f"{', '.join(PARTITIONS)}: each for at least {PARTITION_MS / 1_000:g} s"
+
+
+class _Kind(NamedTuple):
+    """A fault that a plan may use, and its minimum duration in that plan."""
+
+    fault: type[Fault]
+    shortest_ms: int
 
 
 def make_plan(
@@ -39,15 +54,23 @@ def make_plan(
     If `storm` is true, faults may overlap freely, so there is often no quorum. `catalogue` maps
     fault names to the implementations that the target cluster supports.
     """
-    for fault in faults:
-        known_fault(fault, "--faults")
-    kinds = [catalogue[fault] for fault in faults]
+    kinds = []
+    for name in faults:
+        if name == PARTITION:
+            kinds += [_Kind(catalogue[each], PARTITION_MS) for each in PARTITIONS]
+        else:
+            fault = catalogue[known_fault(name, "--faults", also=[PARTITION])]
+            kinds.append(_Kind(fault, fault.shortest_ms))
     if faults and duration_ms < SHORTEST_RUN_MS:
         raise PlanError(f"a run with faults takes at least {SHORTEST_RUN_MS / 1000:g} s")
     chance = Random(f"{seed} {workload}")
     names = tuple(nodes)
     draw = _storm if storm else _successive
     steps = draw(kinds, duration_ms - 2 * QUIET_MS, chance, names) if faults else []
+    cuts = [step for step in steps if step.fault in PARTITIONS]
+    if PARTITION in faults and cuts and all(step.fault != PARTITIONS[0] for step in cuts):
+        # A run that is too short for all partitions gets the one that finds the most bugs.
+        steps[steps.index(cuts[0])] = replace(cuts[0], fault=PARTITIONS[0], arguments={})
     return Plan(
         workload, seed, duration_ms, names, tuple(sorted(steps, key=lambda step: step.at_ms))
     )
@@ -57,14 +80,14 @@ def make_plan(
 
 
 def _storm(
-    faults: Sequence[type[Fault]], window_ms: int, chance: Random, names: tuple[str, ...]
+    faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
 ) -> list[Step]:
-    bag: list[type[Fault]] = []
+    bag: list[_Kind] = []
     steps = []
     for _ in range(max(1, round(window_ms / EVERY_MS))):
         bag = bag or chance.sample(list(faults), len(faults))
-        fault = bag.pop()
-        for_ms = min(chance.randint(fault.shortest_ms, LONGEST_MS), window_ms)
+        fault, shortest_ms = bag.pop()
+        for_ms = min(chance.randint(shortest_ms, LONGEST_MS), window_ms)
         at_ms = QUIET_MS + chance.randint(0, window_ms - for_ms)
         steps.append(Step(at_ms, for_ms, fault.name, fault.draw(chance, names)))
     return steps
@@ -80,24 +103,24 @@ needs about this long to restart.
 
 
 def _successive(
-    faults: Sequence[type[Fault]], window_ms: int, chance: Random, names: tuple[str, ...]
+    faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
 ) -> list[Step]:
-    bag: list[type[Fault]] = []
+    bag: list[_Kind] = []
     steps: list[Step] = []
     free_ms, end_ms = QUIET_MS, QUIET_MS + window_ms
     while end_ms - free_ms >= SHORTEST_MS:
         bag = bag or chance.sample(list(faults), len(faults))
-        fault = bag.pop()
+        fault, shortest_ms = bag.pop()
         arguments = _leaving_a_majority(fault, chance, names)
         cost = fault.cost(arguments)
         if cost is Cost.MAJORITY:  # a quorum-breaking fault starts after all earlier faults end
             free_ms = max([free_ms, *(step.at_ms + step.for_ms for step in steps)])
         room_ms = end_ms - free_ms
-        if room_ms < fault.shortest_ms and steps:
+        if room_ms < shortest_ms and steps:
             break
         if len(steps) < len(faults):  # leave time for the faults that are not in the plan yet
             room_ms -= sum(SETTLE_MS + each.shortest_ms for each in bag)
-        shortest_ms = min(fault.shortest_ms, window_ms)
+        shortest_ms = min(shortest_ms, window_ms)
         for_ms = chance.randint(shortest_ms, max(shortest_ms, min(room_ms, LONGEST_MS)))
         steps.append(Step(free_ms, for_ms, fault.name, arguments))
         free_ms += chance.randint(0, EVERY_MS) if cost is Cost.NOTHING else for_ms + SETTLE_MS

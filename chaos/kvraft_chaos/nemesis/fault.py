@@ -152,9 +152,13 @@ class Fault(ABC):
     """Minimum duration of this fault in a generated plan. A shorter fault would have no effect."""
     tick_ms: ClassVar[int | None] = None
     """For a periodic fault, the interval between its steps. None for other faults."""
+    stops_nodes: ClassVar[bool] = False
+    """Whether the affected nodes may be unable to respond at all, even with an error."""
 
     affected: tuple[str, ...] = ()
     """The names of the nodes that the fault affects. They are set when the fault is injected."""
+    cuts: frozenset[tuple[str, str]] = frozenset()
+    """The links on which the fault now drops all data, each with the label of its toxics."""
 
     @staticmethod
     def needs() -> str | None:
@@ -254,10 +258,12 @@ class ReversibleFault(Fault):
         for link in links:
             for stream in STREAMS:
                 self.toxic(cluster, link, "timeout", stream, {"timeout": 0}, label=label)
+            self.cuts |= {(link, label)}
 
     def clear(self, cluster: Target, links: Iterable[str], *, label: str = "") -> None:
         """Remove this fault's Toxiproxy toxics from some links before the whole fault is healed."""
         for link in links:
+            self.cuts -= {(link, label)}
             for stream in STREAMS:
                 _take_off(cluster.proxies, cluster.link(link), self._toxic(label, stream))
 

@@ -15,6 +15,7 @@ from kvraft_chaos.nemesis import links, processes
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.target import Target, Unsupported
 from kvraft_chaos.run.directory import Injection, Mark
+from kvraft_chaos.topology import peer_link, peer_links
 
 # -- All faults by the names that plans and `--faults` use
 
@@ -185,11 +186,12 @@ def _step(given: Any, where: str, names: tuple[str, ...], duration_ms: int) -> S
     return Step(at_ms, for_ms, fault, arguments)
 
 
-def known_fault(fault: Any, where: str) -> str:
-    """Return the given fault name, or raise PlanError if no such fault exists."""
+def known_fault(fault: Any, where: str, also: Sequence[str] = ()) -> str:
+    """Return the given fault name, or raise PlanError that lists the faults and `also`."""
     if isinstance(fault, str) and fault in FAULTS:
         return fault
-    raise PlanError(f"{where}: unknown fault {_short(fault)}; use one of {', '.join(FAULTS)}")
+    names = ", ".join([*FAULTS, *also])
+    raise PlanError(f"{where}: unknown fault {_short(fault)}; use one of {names}")
 
 
 def _fields(given: Any, shape: type[Plan | Step], where: str, optional: set[str]) -> Any:
@@ -281,6 +283,7 @@ class _Execution:
     _active: dict[int, _Occurrence] = field(default_factory=dict)
     _due: list[tuple[int, int, Callable[[], None]]] = field(default_factory=list)
     _order: "count[int]" = field(default_factory=count)
+    _cut: frozenset[str] = frozenset()
 
     def play(self) -> None:
         begun = self.now_ns()
@@ -321,6 +324,7 @@ class _Execution:
         except Exception as error:  # noqa: BLE001 - the other faults must continue
             result, detail = Injection.FAILED, f"failed: {_line(error)}"
         self._mark("strike", occurrence, detail, result, begun_ns)
+        self._mark_links(begun_ns)
         self._schedule_tick(occurrence)
 
     def _schedule_tick(self, occurrence: _Occurrence) -> None:
@@ -331,16 +335,20 @@ class _Execution:
         if occurrence.number not in self._active:
             return
         occurrence.ticks += 1
+        begun_ns = self.now_ns()
         try:
             occurrence.fault.tick(self.cluster, occurrence.ticks)
         except Exception as error:  # noqa: BLE001 - as above
             self._mark("strike", occurrence, f"failed: {_line(error)}", Injection.FAILED)
             return  # skip the remaining periodic steps; the fault is still healed on schedule
+        finally:
+            self._mark_links(begun_ns)
         self._schedule_tick(occurrence)
 
     def _heal(self, occurrence: _Occurrence) -> None:
         if self._active.pop(occurrence.number, None) is None:
             return
+        self._mark_links(self.now_ns())
         try:
             occurrence.fault.heal(self.cluster)
         except Exception as error:  # noqa: BLE001 - `repair` retries at the end
@@ -355,6 +363,20 @@ class _Execution:
             self.cluster.repair()
         except Exception as error:
             raise HealError(f"the cluster could not be healed: {_line(error)}") from error
+
+    def _mark_links(self, begun_ns: int) -> None:
+        """Record the peer links that are cut, if an action that began at `begun_ns` changed them.
+
+        A link counts as cut from the end of the action that cuts it to the start of the action
+        that restores it, so no message crosses a recorded partition.
+        """
+        peers = frozenset(peer_link(a, b) for a, b in peer_links(self.plan.nodes))
+        cut = peers & {link for each in self._active.values() for link, _ in each.fault.cuts}
+        if self._cut - cut:
+            self.mark(Mark(begun_ns, "links", "cut", value=sorted(self._cut & cut)))
+        if cut - self._cut:
+            self.mark(Mark(self.now_ns(), "links", "cut", value=sorted(cut)))
+        self._cut = cut
 
     def _mark(
         self,

@@ -24,6 +24,7 @@ class Kill(ReversibleFault):
     name = "kill"
     sentence = "kill -9 of a node, which restarts when the fault is healed"
     costs = Cost.MINORITY
+    stops_nodes = True
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -37,6 +38,7 @@ class KillAll(ReversibleFault):
     name = "kill-all"
     sentence = "kill -9 of all nodes at once, as in a power failure"
     costs = Cost.MAJORITY
+    stops_nodes = True
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         del arguments
@@ -50,6 +52,7 @@ class Pause(ReversibleFault):
     name = "pause"
     sentence = "SIGSTOP of a node, for longer than an election and a lease"
     costs = Cost.MINORITY
+    stops_nodes = True
     takes = taking(node=NodeOrRole())
     shortest_ms = PAUSE_MS
 
@@ -64,6 +67,7 @@ class RestartStorm(ReversibleFault):
     name = "restart-storm"
     sentence = "kill -9 of one node after another, each restarted at once"
     costs = Cost.MAJORITY
+    stops_nodes = True
     tick_ms: ClassVar[int | None] = 700
     """Interval between kills.
     It is about a node's startup time, so some nodes die while starting.
@@ -180,6 +184,7 @@ class SlowDisk(ReversibleFault):
     name = "slow-disk"
     sentence = "every fsync of a node takes longer"
     costs = Cost.MINORITY
+    stops_nodes = True
     takes = taking(node=NodeOrRole(), sync_ms=Number(50, 1_500, most=60_000))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -205,6 +210,7 @@ class FullDisk(ReversibleFault):
     name = "full-disk"
     sentence = "a node's disk is full, so it stops; it restarts with free space"
     costs = Cost.MINORITY
+    stops_nodes = True
     takes = taking(node=NodeOrRole())
 
     @staticmethod
@@ -266,6 +272,7 @@ class Rejoin(ReversibleFault):
     name = "rejoin"
     sentence = "a node is killed and its data is deleted; it then restarts with --rejoin"
     costs = Cost.MINORITY
+    stops_nodes = True
     takes = taking(node=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:

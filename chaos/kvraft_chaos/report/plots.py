@@ -3,8 +3,10 @@
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 from xml.etree import ElementTree as ET
 
+from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, FaultPeriod, read
 from kvraft_chaos.report.timeline import TYPES, Pair, paired
 from kvraft_chaos.run.directory import RunDirectory
@@ -266,7 +268,11 @@ def latency(evidence: Evidence) -> str:
     """Plot each operation's latency on a logarithmic scale, with the median and 99th percentile."""
     drawing = Drawing("Latency", _described(evidence))
     frame = framed(drawing, evidence)
-    ended = [pair for pair in paired(evidence.events) if pair.completion is not None]
+    ended = [
+        pair
+        for pair in paired(filterfalse(is_probe, evidence.events))
+        if pair.completion is not None
+    ]
     low, high = _decades([_millis(pair) for pair in ended])
 
     def y(millis: float) -> float:
@@ -303,7 +309,7 @@ def rate(evidence: Evidence) -> str:
     frame = framed(drawing, evidence)
     step = max(nice_step(frame.seconds, BINS_MAX), 0.1)
     bins = [dict.fromkeys(TYPES, 0) for _ in range(math.ceil(frame.seconds / step))]
-    for pair in paired(evidence.events):
+    for pair in paired(filterfalse(is_probe, evidence.events)):
         if pair.completion is not None:
             at = (_end(pair) - evidence.start_ns) / 1e9 / step
             bins[min(int(at), len(bins) - 1)][pair.type] += 1

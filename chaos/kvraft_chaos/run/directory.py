@@ -54,6 +54,7 @@ class Mark:
     """Additional data, which depends on the type of the record:
 
     - `strike` (a fault started): whether the fault was injected, was skipped or failed.
+    - `links`: the names of all peer links that are cut from now on.
     - `leader` (a new leader was observed): the leader's term.
     - `recovered`: the recovery times, and the share of CPU time that the nodes got.
     - `busy`: the average time in milliseconds that a node waited for a CPU.
@@ -109,9 +110,12 @@ class RunDirectory:
 # -- `faults.jsonl`, written line by line, so that its records survive if the run is killed
 
 
-MarkType = Literal["strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase"]
+MarkType = Literal[
+    "strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase", "links", "voters"
+]
 """The types of records in `faults.jsonl`. `strike` and `heal` mark the start and end of a fault.
-`lost` and `back` mean that a node became unavailable or available.
+`lost` and `back` mean that a node became unavailable or available. `voters` lists the voting nodes
+when the probes start; runs of releases before 0.6 had no probes, and have no such record.
 """
 MARK_TYPES = get_args(MarkType)
 VALUES = {"leader": "a term", "busy": "milliseconds"}
@@ -174,8 +178,10 @@ def _mark(given: Any, where: str) -> Mark:
     if not isinstance(given.get("time_ns"), int) or not isinstance(given.get("name"), str):
         raise HistoryError(f"{where}: a record needs a time_ns and a name")
     nodes = given.get("nodes", [])
-    if not isinstance(nodes, list) or not all(isinstance(node, str) for node in nodes):
+    if not _are_names(nodes):
         raise HistoryError(f"{where}: nodes: names are needed, not {nodes!r}")
+    if given["type"] == "links" and not _are_names(given.get("value")):
+        raise HistoryError(f"{where}: a links record needs names, not {given.get('value')!r}")
     mark = Mark(**{**given, "nodes": tuple(nodes)})
     problem = _problem(mark)
     if problem is not None:
@@ -207,6 +213,10 @@ def _problem(mark: Mark) -> str | None:
     if mark.type == "recovered" and not _is_measured(mark.value):
         return f"a recovered record needs leader_ms and operations_ms, not {mark.value!r}"
     return None
+
+
+def _are_names(value: Any) -> bool:
+    return isinstance(value, list) and all(isinstance(each, str) for each in value)
 
 
 def _is_measured(value: Any) -> bool:

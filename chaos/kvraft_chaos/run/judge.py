@@ -17,9 +17,11 @@ from rich.text import Text
 from kvraft.consensus.settings import Timing
 from kvraft.formats.printable import printable
 from kvraft_chaos.checkers.leaders import LeaderFact, check_leaders, facts_in_log
+from kvraft_chaos.checkers.probes import check_probes, is_probe
 from kvraft_chaos.checkers.verdict import Finding, Verdict, worst
 from kvraft_chaos.history import Event, HistoryError, load, operations
 from kvraft_chaos.nemesis.plan import Plan, PlanError, read_plan
+from kvraft_chaos.report.evidence import Evidence
 from kvraft_chaos.report.plots import write_plots
 from kvraft_chaos.report.timeline import write_timeline
 from kvraft_chaos.run.directory import Injection, Mark, RunDirectory, RunError, load_marks
@@ -27,6 +29,8 @@ from kvraft_chaos.run.processors import STARVED_PERCENT
 from kvraft_chaos.run.repeat import public_command, repeat_command
 from kvraft_chaos.run.request import known
 from kvraft_chaos.run.served import longest_outage_ms, longest_silence, served
+from kvraft_chaos.run.split_brain import SPLIT_BRAIN, split_brain
+from kvraft_chaos.run.violations import explained
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
 
@@ -287,12 +291,24 @@ def judge(directory: RunDirectory) -> Judgement:
 
     Raises HistoryError or RunError if the run's files are missing or malformed.
     """
-    plan, events, marks, logs = _read(directory)
+    plan, history, marks, logs = _read(directory)
+    # Probes are meant to fail during faults, so they count only in the checks of safety.
+    events = [each for each in history if not is_probe(each)]
     asked = sum(each.type == "invoke" and each.f != STATE_HASH for each in events)
     unknown = sum(each.completed is None and each.f != STATE_HASH for each in operations(events))
     measured = recovery(events, marks)
     silence = longest_silence(plan, events, marks)
     command = repeat_command(plan, directory, operated_at(marks))
+    findings = [
+        *_safety(plan, history, events, marks),
+        leaders(logs, marks),
+        states(events, plan.nodes),
+        recovered(measured, marks),
+        *served(silence, marks),
+        crashes(logs, marks, plan.nodes),
+        complete(marks, len(plan.steps)),
+        share(asked, unknown),
+    ]
     judgement = Judgement(
         plan,
         command,
@@ -302,26 +318,29 @@ def judge(directory: RunDirectory) -> Judgement:
         measured,
         None if silence is None else silence.ms,
         longest_outage_ms(events, marks),
-        [
-            *_by_workload(plan.workload, events),
-            leaders(logs, marks),
-            states(events, plan.nodes),
-            recovered(measured, marks),
-            *served(silence, marks),
-            crashes(logs, marks, plan.nodes),
-            complete(marks, len(plan.steps)),
-            share(asked, unknown),
-        ],
+        explained(findings, history, Evidence(history, marks).start_ns),
     )
     directory.verdict.write_text(json.dumps(judgement.as_json(), indent=2) + "\n")
     return judgement
 
 
-def _by_workload(name: str, events: Sequence[Event]) -> list[Finding]:
+def _safety(
+    plan: Plan, history: Sequence[Event], of_workload: Sequence[Event], marks: Sequence[Mark]
+) -> list[Finding]:
+    """Check the results of all calls. A check that workload and probes share must pass for both."""
+    name = plan.workload
     try:
-        return WORKLOADS[name]().check(events)
+        findings = WORKLOADS[name]().check(of_workload)
+        seen = {(it.checker, it.key, it.verdict) for it in findings}
+        findings += [
+            it for it in check_probes(history) if (it.checker, it.key, it.verdict) not in seen
+        ]
+        partitions = split_brain(plan, history, marks)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise HistoryError(f"the history does not fit the workload {name}: {error!r}") from error
+    failed = {each.checker for each in findings if each.verdict is not Verdict.VALID}
+    kept = [it for it in findings if it.verdict is not Verdict.VALID or it.checker not in failed]
+    return [*partitions, *kept]
 
 
 def _read(
@@ -362,20 +381,26 @@ COLOURS = {
 
 
 def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> Iterator[Text]:
-    """Yield the lines of a run's summary. Passed checks are explained only if `verbose` is set."""
+    """Yield the lines of a run's summary.
+
+    Passed checks other than the split-brain check are explained only if `verbose` is set.
+    """
     plan = judgement.plan
     title = f"  {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s"
     if plan.negative:
         title += f", negative control {plan.negative}"
     counts = f"{judgement.operations} operations, {judgement.unknown} unknown"
     yield Text.assemble(_coloured(judgement.verdict), f"{title}: {counts}")
-    good = [each for each in judgement.findings if each.verdict is Verdict.VALID]
+    good = []
     for finding in judgement.findings:
-        if finding.verdict is not Verdict.VALID or verbose:
-            key = f" {finding.key}" if finding.key and finding.key not in finding.sentence else ""
-            line = f"  {finding.checker}{key}: {finding.sentence}"
-            yield Text.assemble("  ", _coloured(finding.verdict), line)
-    if good and not verbose:
+        if finding.verdict is not Verdict.VALID or finding.checker == SPLIT_BRAIN or verbose:
+            key = printable(finding.key or "")
+            name = finding.checker if key in finding.sentence else f"{finding.checker} {key}"
+            yield Text.assemble("  ", _coloured(finding.verdict), f"  {name}: {finding.sentence}")
+            yield from (Text(f"{'':13}{line}") for line in finding.calls)
+        else:
+            good.append(finding)
+    if good:
         yield Text.assemble("  ", _coloured(Verdict.VALID), f"  {_names(good)}")
     look = directory.timeline if directory.timeline.exists() else directory.path
     yield Text(f"  report  {printable(str(look))}")

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random, SystemRandom
 
 from kvraft_chaos.negatives.catalogue import NEGATIVES
-from kvraft_chaos.nemesis.drawing import make_plan
+from kvraft_chaos.nemesis.drawing import PARTITION, PARTITION_SENTENCE, PARTITIONS, make_plan
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import (
     FAULTS,
@@ -21,6 +21,7 @@ from kvraft_chaos.nemesis.plan import (
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
+DEFAULT_WORKLOAD = "register"
 DEFAULT_SECONDS = 20.0
 DEFAULT_FAULTS = ("isolate-leader", "one-way", "halves", "kill", "pause", "delay", "resets")
 """The faults from which a run chooses if `--faults` is not given."""
@@ -79,8 +80,6 @@ class Request:
             raise RunError(str(error)) from error
 
     def _drawn(self, names: tuple[str, ...]) -> Plan:
-        if self.workload is None:
-            raise RunError(f"--workload is required: one of {', '.join(WORKLOADS)} (see --list)")
         seed, faults = self._seed(), self.faults
         if faults is None:
             missing = unsupported(DEFAULT_FAULTS)
@@ -89,7 +88,7 @@ class Request:
         self._check_possible(faults)
         duration_ms = self._duration_ms()
         plan = make_plan(
-            self.workload,
+            DEFAULT_WORKLOAD if self.workload is None else self.workload,
             faults,
             duration_ms,
             seed,
@@ -111,7 +110,8 @@ class Request:
 
     def _check_possible(self, faults: Iterable[str]) -> None:
         for fault in faults:
-            if fault in FAULTS and fault not in self.possible:
+            needed = PARTITIONS if fault == PARTITION else (fault,)
+            if any(each in FAULTS and each not in self.possible for each in needed):
                 there = ", ".join(self.possible)
                 raise RunError(f"{fault} is not possible with these --on commands: use {there}")
 
@@ -163,8 +163,11 @@ def catalogue() -> dict[str, list[dict[str, str | None]]]:
             {"name": each.name, "sentence": each.sentence} for each in WORKLOADS.values()
         ],
         "faults": [
-            {"name": each.name, "sentence": each.sentence, "lacks": missing.get(each.name)}
-            for each in FAULTS.values()
+            *(
+                {"name": each.name, "sentence": each.sentence, "lacks": missing.get(each.name)}
+                for each in FAULTS.values()
+            ),
+            {"name": PARTITION, "sentence": PARTITION_SENTENCE, "lacks": None},
         ],
         "negatives": [
             {"name": each.name, "sentence": each.sentence, "workload": each.workload}

@@ -1,7 +1,7 @@
 """Executes a fault plan on a cluster, in four phases.
 
 1. `setup`: one client prepares the workload's data.
-2. `faults`: the clients run the workload while faults are injected.
+2. `faults`: the clients run the workload while faults are injected, and probes call every node.
 3. `healed`: all faults are removed, and the recovery time is measured.
 4. `finals`: one client reads the final data, and every node reports a hash of its state.
 """
@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
@@ -24,7 +24,16 @@ from kvraft_chaos.machine import POLL_SECONDS, wait_until
 from kvraft_chaos.negatives.catalogue import NEGATIVES, ordinary
 from kvraft_chaos.nemesis.plan import Plan, execute_plan
 from kvraft_chaos.nemesis.processes import LoopClient, PauseClient
-from kvraft_chaos.observer import NodeClient, NodeError, NodeStatus, ObservedCluster, Observer
+from kvraft_chaos.observer import (
+    CHANNEL_OPTIONS,
+    NodeClient,
+    NodeError,
+    NodeStatus,
+    ObservedCluster,
+    Observer,
+)
+from kvraft_chaos.responders import Responders
+from kvraft_chaos.run import probes
 from kvraft_chaos.run.directory import Marks, RunError
 from kvraft_chaos.run.judge import STATE_HASH
 from kvraft_chaos.run.processors import ProcessorShare, Waits
@@ -32,7 +41,7 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.scope import Performs, Scope, Scoped
 from kvraft_chaos.workloads.script import Answer, Call, Script
-from kvraft_client import AsyncClient, KvraftError
+from kvraft_client import KvraftError
 
 # -- Event loops in threads, where clients run
 
@@ -121,14 +130,18 @@ class Process:
     take effect concurrently with later ones.
     """
 
-    def __init__(self, performer: Performs, recorder: Recorder) -> None:
-        self._performer, self._recorder = performer, recorder
+    def __init__(
+        self, performer: Performs, recorder: Recorder, node: Callable[[], str | None] = lambda: None
+    ) -> None:
+        """`node` returns the node that has responded since `node` was last called, if known."""
+        self._performer, self._recorder, self._node = performer, recorder, node
         self._number = recorder.process()
 
     async def call(self, call: Call) -> Answer:
         """Perform one operation, and record its invocation and completion."""
         self._recorder.record(self._number, "invoke", call.f, key=call.key, value=call.argument)
         answer = Answer("info", error="the call was cancelled before it returned")
+        self._node()  # forget the responses that arrived between calls
         try:
             answer = await self._performer.perform(call)
         finally:  # a call that is cancelled at the end of the run is recorded as unknown
@@ -139,6 +152,7 @@ class Process:
                 key=call.key,
                 value=answer.result,
                 error=answer.error,
+                node=self._node(),
             )
             if answer.type == "info":
                 self._number = self._recorder.process()
@@ -164,17 +178,20 @@ class Process:
 
 
 class Client:
-    """One client of a workload, which makes its calls on an event loop with its own connection."""
+    """A workload's client or a probe, which runs on an event loop with its own connection."""
 
     def __init__(
         self,
         name: str,
         script: Script,
         recorder: Recorder,
-        connect: Callable[[], AsyncClient],
-        performer: Callable[[AsyncClient], Performs],
+        connect: Callable[[], AbstractAsyncContextManager[Any]],
+        performer: Callable[[Any], Performs],
+        *,
+        node: Callable[[], str | None] = lambda: None,
+        pause_s: Callable[[], float] = lambda: PAUSE_SECONDS,
     ) -> None:
-        self.name = name
+        self.name, self._node, self._pause_s = name, node, pause_s
         self._script, self._recorder = script, recorder
         self._connect, self._performer = connect, performer
         self._ended = threading.Event()
@@ -215,7 +232,8 @@ class Client:
             client = await stack.enter_async_context(self._connect())
             performer = self._performer(client)
             stack.push_async_callback(self._drop, performer)
-            await Process(performer, self._recorder).follow(self._script, self._ended.is_set)
+            process = Process(performer, self._recorder, self._node)
+            await process.follow(self._script, self._ended.is_set, self._pause_s)
 
     @staticmethod
     async def _drop(performer: Performs) -> None:
@@ -450,13 +468,29 @@ class Runner:
     def _client(self, name: str, number: int, script: Script) -> Client:
         endpoints = [self.cluster.endpoint(each) for each in self.cluster.names]
         negative = NEGATIVES[self.plan.negative] if self.plan.negative else None
-        access = replace(self.cluster.access, http=self.plan.http)
+        responders = Responders(dict(zip(endpoints, self.cluster.names, strict=True)))
+        access = replace(self.cluster.access, http=self.plan.http, responders=responders)
         connect = partial(negative.connect if negative else ordinary, access, endpoints, number)
-        performer: Callable[[AsyncClient], Performs]
-        performer = negative.performer if negative else Performer
-        if self.scope is not None:
-            performer = partial(_scoped, performer, self.scope)
-        return Client(name, script, self.recorder, connect, performer)
+        performer = self._scoped(negative.performer if negative else Performer)
+        return Client(name, script, self.recorder, connect, performer, node=responders.take)
+
+    def _probes(self, node: str, scripts: probes.ProbeScripts) -> Iterator[Client]:
+        access = replace(self.cluster.access, http=self.plan.http)
+        chance = Random(f"{self.plan.seed}-probe-{node}")
+        for script in scripts.for_node(node, chance):
+            yield Client(
+                f"probe of {node}",
+                script,
+                self.recorder,
+                partial(access.async_channel, self.cluster.probe_address(node), CHANNEL_OPTIONS),
+                self._scoped(partial(probes.Probe, metadata=access.metadata)),
+                node=lambda: node,
+                pause_s=partial(chance.uniform, *probes.PAUSE_SECONDS),
+            )
+
+    def _scoped(self, performer: Callable[[Any], Performs]) -> Callable[[Any], Performs]:
+        scope = self.scope
+        return performer if scope is None else lambda client: Scoped(performer(client), scope)
 
     def _alone(self, what: str, script: Script, within_s: float) -> None:
         client = self._client(what, 0, script)
@@ -466,19 +500,25 @@ class Runner:
 
     @contextmanager
     def _clients(self, scripts: list[Script]) -> Iterator[list[Client]]:
-        """Run the workload's clients until the `with` block exits.
+        """Run the workload's clients and the probes until the `with` block exits.
 
         If the plan pauses clients, register them with the cluster so that faults can find them.
         """
         clients = [
             self._client(str(number), number, script) for number, script in enumerate(scripts)
         ]
+        self.marks.add("voters", "", nodes=self.cluster.voters())
         try:
             for client in clients:
                 loop = self.loops.get()
                 client.begin(loop)
                 if pauses_clients(self.plan):
                     self.cluster.clients.append(LoopClient(client.name, loop))
+            loop, probe_scripts = self.loops.get(), probes.ProbeScripts()
+            for node in self.cluster.names:
+                for probe in self._probes(node, probe_scripts):
+                    probe.begin(loop)
+                    clients.append(probe)
             yield clients
         finally:
             self.cluster.clients.clear()
@@ -528,12 +568,6 @@ class Runner:
 def pauses_clients(plan: Plan) -> bool:
     """Whether the plan pauses clients, in which case each client needs its own event loop."""
     return any(step.fault == PauseClient.name for step in plan.steps)
-
-
-def _scoped(
-    performer: Callable[[AsyncClient], Performs], scope: Scope, client: AsyncClient
-) -> Performs:
-    return Scoped(performer(client), scope)
 
 
 def _kept(run: Callable[[], object], errors: list[BaseException]) -> None:

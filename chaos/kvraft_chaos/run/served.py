@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations, pairwise
 from typing import Any
@@ -160,25 +160,31 @@ def _majorities(plan: Plan, marks: Sequence[Mark]) -> Iterator[Span]:
     if "faults" not in phases:
         return
     end = phases.get("healed", marks[-1].time_ns)
-    away = _away(plan, marks, end)
+    away = unavailable(plan, marks, end, FAULTS)
     for majority in combinations(plan.nodes, len(plan.nodes) // 2 + 1):
-        since = phases["faults"]
-        for gone, back in sorted(span for node in majority for span in away[node]):
-            if since < min(gone, end):
-                yield since, min(gone, end)
-            since = max(since, back)
-        if since < end:
-            yield since, end
+        yield from gaps((span for node in majority for span in away[node]), phases["faults"], end)
 
 
-def _away(plan: Plan, marks: Sequence[Mark], end: int) -> dict[str, list[Span]]:
-    """Return the periods in which each node was unavailable because of a fault."""
+def gaps(spans: Iterable[Span], since: int, end: int) -> Iterator[Span]:
+    """Yield the periods between `since` and `end` that none of the spans covers."""
+    for gone, back in sorted(spans):
+        if since < min(gone, end):
+            yield since, min(gone, end)
+        since = max(since, back)
+    if since < end:
+        yield since, end
+
+
+def unavailable(
+    plan: Plan, marks: Sequence[Mark], end: int, faults: Collection[str]
+) -> dict[str, list[Span]]:
+    """Return the periods in which each node was unavailable because of one of these faults."""
     healed = {mark.stroke: mark.time_ns for mark in marks if mark.type == "heal"}
     away: dict[str, list[Span]] = defaultdict(list)
     for mark in marks:
         if mark.type == "strike" and mark.stroke is not None:
             step = plan.steps[mark.stroke]
-            if FAULTS[step.fault].cost(step.arguments) is not Cost.NOTHING:
+            if step.fault in faults and FAULTS[step.fault].cost(step.arguments) is not Cost.NOTHING:
                 for node in mark.nodes:
                     away[node].append((mark.time_ns, healed.get(mark.stroke, end)))
     for node, spans in away.items():
@@ -186,7 +192,7 @@ def _away(plan: Plan, marks: Sequence[Mark], end: int) -> dict[str, list[Span]]:
         backs = [*(mark.time_ns for mark in seen[1:]), end]
         spans += [
             (mark.time_ns, back)
-            for mark, back in zip(seen, backs, strict=True)
+            for mark, back in zip(seen, backs, strict=False)
             if mark.type == "lost"
             and any(a <= mark.time_ns <= b + NOTICED_NS for a, b in tuple(spans))
         ]

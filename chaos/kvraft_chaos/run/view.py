@@ -6,6 +6,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import filterfalse
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -13,6 +14,8 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from kvraft.formats.printable import printable
+from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.history import Recorder
 from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.run.directory import Mark
@@ -22,6 +25,8 @@ RATE_SECONDS = 2.0
 number, and short enough to show the effect of a fault.
 """
 LAST_EVENTS = 8
+SHOWN = frozenset({"strike", "heal", "leader"})
+"""The types of records that are shown without `--verbose`: faults and leader changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +34,6 @@ class Score:
     """The state of a run at one moment."""
 
     seconds: float
-    phase: str
     leader: str
     term: int | None
     active: tuple[str, ...]
@@ -43,7 +47,7 @@ class Score:
 
 
 class Scoreboard:
-    """Tracks the phase, leader, active faults and operation counts of a run. Thread-safe."""
+    """Tracks the leader, active faults and operation counts of a run. Thread-safe."""
 
     def __init__(
         self, recorder: Recorder, *, now_ns: Callable[[], int] = time.monotonic_ns
@@ -51,7 +55,7 @@ class Scoreboard:
         self._recorder, self._now_ns = recorder, now_ns
         self._begun_ns = now_ns()
         self._lock = threading.Lock()
-        self._phase, self._leader, self._term = "starting", "", None
+        self._leader, self._term = "", None
         self._active: dict[int | None, str] = {}
         self._last: deque[str] = deque(maxlen=LAST_EVENTS)
         self._counted = 0
@@ -62,14 +66,13 @@ class Scoreboard:
     def saw(self, mark: Mark) -> None:
         """Update the state from a `faults.jsonl` record."""
         with self._lock:
-            self._last.append(f"{self._seconds(mark.time_ns):6.1f} s  {words(mark)}")
+            if mark.type in SHOWN:
+                self._last.append(f"{self._seconds(mark.time_ns):6.1f} s  {words(mark)}")
             match mark.type:
-                case "phase":
-                    self._phase = mark.name
                 case "leader":
                     self._leader, self._term = mark.name, mark.value
                 case "strike":
-                    self._active[mark.stroke] = f"{mark.name} ({mark.detail})"
+                    self._active[mark.stroke] = printable(f"{mark.name} ({mark.detail})")
                 case "heal":
                     self._active.pop(mark.stroke, None)
 
@@ -79,7 +82,6 @@ class Scoreboard:
             self._count(now_ns)
             return Score(
                 self._seconds(now_ns),
-                self._phase,
                 self._leader,
                 self._term,
                 tuple(self._active.values()),
@@ -91,13 +93,12 @@ class Scoreboard:
             )
 
     def _count(self, now_ns: int) -> None:
-        events = self._recorder.events
-        for index in range(self._counted, len(events)):
-            event = events[index]
+        events = self._recorder.events[self._counted :]
+        self._counted += len(events)
+        for event in filterfalse(is_probe, events):
             self._counts[event.type] += 1
             if event.type != "invoke":
                 self._recent.append(event.time_ns)
-        self._counted = sum(self._counts.values())
         while self._recent and self._recent[0] < now_ns - RATE_SECONDS * 1e9:
             self._recent.popleft()
 
@@ -108,8 +109,10 @@ class Scoreboard:
 def words(mark: Mark) -> str:
     """Format a `faults.jsonl` record as one line."""
     match mark.type:
-        case "phase":
-            return f"phase {mark.name}" + (f": {mark.detail}" if mark.detail else "")
+        case "links":
+            return f"cut links: {', '.join(mark.value) or 'none'}"
+        case "voters":
+            return f"voters: {', '.join(mark.nodes)}"
         case "leader":
             return f"{mark.name} leads term {mark.value}"
         case "recovered":
@@ -117,7 +120,8 @@ def words(mark: Mark) -> str:
             took = f"a leader {value['leader_ms']} ms, operations {value['operations_ms']} ms"
             return f"recovered: {took} after the last heal"
         case _:
-            return f"{mark.type} {mark.name}" + (f": {mark.detail}" if mark.detail else "")
+            detail = f": {printable(mark.detail)}" if mark.detail else ""
+            return f"{mark.type} {mark.name}{detail}"
 
 
 # -- A panel on a terminal, otherwise a line for each event
@@ -131,7 +135,8 @@ class Watching:
     """Shows the progress of a chaos run in the terminal."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
-        """If `lines` is true, print progress line by line instead of in a live panel."""
+        """If `lines` is true, print a line for every record, including the internal ones."""
+        self._verbose = lines
         self._console, self._lines = console, lines or not console.is_terminal
         self._title = f" {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s "
 
@@ -149,7 +154,8 @@ class Watching:
 
         def on_mark(mark: Mark) -> None:
             board.saw(mark)
-            self._console.print(Text(line(mark, board.score())))
+            if self._verbose or mark.type in SHOWN:
+                self._console.print(Text(line(mark, board.score())))
 
         yield on_mark
 
@@ -165,7 +171,6 @@ def panel(title: str, score: Score) -> Panel:
     head = Table.grid(padding=(0, 3))
     leader = f"{score.leader} (term {score.term})" if score.leader else "none yet"
     head.add_row(
-        Text.assemble(("phase ", "dim"), (score.phase, "bold")),
         Text.assemble(("leader ", "dim"), (leader, "bold")),
         Text.assemble((f"{score.seconds:.0f} s", "bold")),
     )

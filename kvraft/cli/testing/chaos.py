@@ -100,12 +100,14 @@ def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
 RUNS = Path("runs")
 
 Workload = Annotated[
-    str | None, typer.Option(help="Client workload; --list shows all.", metavar="NAME")
+    str | None,
+    typer.Option(help="Client workload; --list shows all. Default: register.", metavar="NAME"),
 ]
 Faults = Annotated[
     str | None,
     typer.Option(
-        help="Faults to inject at random times; '' for no faults. Default: a mix.",
+        help="Faults to inject at random times, such as partition; '' for no faults. "
+        "Default: a mix.",
         metavar="A,B,C",
     ),
 ]
@@ -166,7 +168,9 @@ On = Annotated[
     ),
 ]
 List = Annotated[bool, typer.Option("--list", help="List workloads, faults and negative controls.")]
-Verbose = Annotated[bool, typer.Option("--verbose", help="Print a line for each event or finding.")]
+Verbose = Annotated[
+    bool, typer.Option("--verbose", help="Also print internal phases, and each passed check.")
+]
 
 
 @app.reporting_command(

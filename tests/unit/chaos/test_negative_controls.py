@@ -2,19 +2,14 @@
 
 import asyncio
 import importlib.util
-import inspect
 import json
-import re
 import sys
 from dataclasses import asdict
 
 import pytest
 
-from kvraft.consensus.transport.framing import Address
-from kvraft.node import driver, server
 from kvraft_chaos.cluster import KVRAFT
-from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, Impatient
-from kvraft_chaos.negatives.plain_pysyncobj import NoPeerPlane
+from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, ordinary
 from kvraft_chaos.nemesis.plan import parse_plan
 from kvraft_chaos.run.request import Request
 from kvraft_chaos.workloads.catalogue import WORKLOADS
@@ -39,18 +34,15 @@ def test_each_control_starts_honest_nodes_or_an_existing_replacement(name):
     command = NEGATIVES[name].command
     if command == KVRAFT:
         return
-    python, option, module = command
+    python, option, module, *_ = command
     assert (python, option) == (sys.executable, "-m")
     assert importlib.util.find_spec(module) is not None
 
 
-def test_plain_pysyncobj_has_all_that_a_server_asks_of_its_connections():
-    source = inspect.getsource(server) + inspect.getsource(driver)
-    asked = set(re.findall(r"[ _]transport\.(\w+)", source))
-    instead = NoPeerPlane(Address("127.0.0.1", 1))
+def test_controls_with_a_server_bug_use_ordinary_clients():
+    with_server_bug = [each for each in NEGATIVES.values() if each.command != KVRAFT]
 
-    assert "start" in asked
-    assert [name for name in asked if not hasattr(instead, name)] == []
+    assert {(each.connect, each.performer) for each in with_server_bug} == {(ordinary, Performer)}
 
 
 def test_each_control_uses_the_clients_of_its_workload():
@@ -74,10 +66,10 @@ class Store:
 
         monkeypatch.setattr(Performer, "perform", perform)
 
-    def perform(self, performer, call, *settings):
+    def perform(self, performer, call):
         async def alone():
             async with AsyncClient("127.0.0.1:1") as client:
-                return await performer(client, *settings).perform(call)
+                return await performer(client).perform(call)
 
         return asyncio.run(alone())
 
@@ -129,13 +121,3 @@ def test_check_then_set_respects_the_value_it_read(monkeypatch, expect, found, c
 def test_check_then_set_leaves_an_unknown_write_unknown(monkeypatch):
     store = Store(monkeypatch, Answer("ok", {"value": None}), UNKNOWN)
     assert store.perform(CheckThenSet, cas({"absent": True})) == UNKNOWN
-
-
-@pytest.mark.parametrize(("call", "kind"), [(Call("get", "k"), "fail"), (cas({}), "info")])
-def test_clients_with_short_timeouts_treat_lost_writes_as_unknown(monkeypatch, call, kind):
-    async def never(_self, _call):
-        await asyncio.Event().wait()
-
-    store = Store(monkeypatch)
-    monkeypatch.setattr(Performer, "perform", never)
-    assert store.perform(Impatient, call, 0.01).type == kind

@@ -98,7 +98,6 @@ def test_a_plan_for_five_nodes_needs_five_nodes(tmp_path):
 @pytest.mark.parametrize(
     ("given", "what"),
     [
-        ({}, "--workload is required: one of register"),
         ({"workload": "poker"}, "unknown workload 'poker': one of register"),
         ({"workload": "bank", "faults": ["flood"]}, '--faults: unknown fault "flood"; use one of'),
         ({"workload": "bank", "seconds": 0.0}, "--duration: a positive number of seconds, got 0"),
@@ -126,6 +125,6 @@ def test_the_list_has_a_sentence_for_everything():
     listed = catalogue()
 
     assert {each["name"] for each in listed["workloads"]} == set(WORKLOADS)
-    assert {each["name"] for each in listed["faults"]} == set(FAULTS)
+    assert {each["name"] for each in listed["faults"]} == {*FAULTS, "partition"}
     assert {each["name"] for each in listed["negatives"]} == set(NEGATIVES)
     assert all(each["sentence"] for entries in listed.values() for each in entries)

@@ -2,6 +2,7 @@
 
 from io import StringIO
 
+import pytest
 from rich.console import Console
 
 from kvraft_chaos.history import Recorder
@@ -25,7 +26,7 @@ def board(clock):
     return recorder, Scoreboard(recorder, now_ns=clock)
 
 
-def test_marks_update_the_phase_the_leader_and_the_active_faults():
+def test_marks_update_the_leader_and_the_active_faults():
     clock = Clock()
     _, seen = board(clock)
     clock.now += 2 * S
@@ -39,7 +40,7 @@ def test_marks_update_the_phase_the_leader_and_the_active_faults():
         seen.saw(mark)
     score = seen.score()
 
-    assert (score.seconds, score.phase, score.leader, score.term) == (2.0, "faults", "n2", 3)
+    assert (score.seconds, score.leader, score.term) == (2.0, "n2", 3)
     assert score.active == ("delay (all)",)
     assert score.last[-1] == "   2.0 s  heal kill"
 
@@ -68,13 +69,24 @@ def test_a_measured_recovery_is_shown():
     assert words(mark) == "recovered: a leader 300 ms, operations None ms after the last heal"
 
 
-def shown(*, terminal, lines=False):
+def shown(*more, terminal, lines=False):
     out, clock = StringIO(), Clock()
     _, seen = board(clock)
     console = Console(file=out, force_terminal=terminal, width=100, color_system=None)
     with Watching(console, PLAN, lines)(seen) as told:
         told(Mark(clock.now + S, "strike", "kill", 0, "n1", ("n1",)))
+        for mark in more:
+            told(mark)
     return out.getvalue()
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+def test_internal_records_are_shown_only_on_request(terminal):
+    internal = Mark(0, "phase", "finals"), Mark(0, "back", "n9"), Mark(0, "busy", "machine")
+
+    for mark in internal:
+        assert mark.name not in shown(mark, terminal=terminal)
+        assert mark.name in shown(mark, terminal=terminal, lines=True)
 
 
 def test_without_a_terminal_each_event_is_a_line():

@@ -90,6 +90,9 @@ class FakeCluster:
     def direct(self, name):
         return name
 
+    def voters(self):
+        return NAMES
+
     def pids(self):
         return []
 
@@ -122,6 +125,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(runner, "Performer", FakePerformer)
     monkeypatch.setattr(runner, "ordinary", lambda *_where: Connection())
     monkeypatch.setattr(runner, "Observer", lambda *_whom: contextlib.nullcontext())
+    monkeypatch.setattr(runner.probes.ProbeScripts, "for_node", lambda *_where: ())
     monkeypatch.setattr(runner, "Recovery", FakeRecovery)
     monkeypatch.setattr(runner, "HEALED_SECONDS", 0.1)
     monkeypatch.setattr(runner, "END_SECONDS", 1.0)

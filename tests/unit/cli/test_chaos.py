@@ -50,7 +50,7 @@ def test_the_list_describes_workloads_faults_and_controls():
     lines = kvraft("chaos", "run", "--list").stdout.splitlines()
 
     shown = {line.split()[0] for line in lines if line.startswith("  ")}
-    assert shown == {*WORKLOADS, *FAULTS, *NEGATIVES}
+    assert shown == {*WORKLOADS, *FAULTS, "partition", *NEGATIVES}
     assert [line for line in lines if not line.startswith("  ")] == [
         "workloads:",
         "faults:",
@@ -70,7 +70,6 @@ def test_list_for_programs():
 @pytest.mark.parametrize(
     ("arguments", "what"),
     [
-        (("run",), "--workload is required"),
         (("run", "--workload", "poker"), "unknown workload 'poker'"),
         (("run", "--workload", "bank", "--faults", "kill,flood"), 'unknown fault "flood"'),
         (("run", "--workload", "bank", "--duration", "0"), "--duration: a positive number"),

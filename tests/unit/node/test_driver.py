@@ -27,7 +27,8 @@ Driver.start_again(Mock())
 def driver_on(loop):
     with patch("asyncio.get_running_loop", return_value=loop):
         return Driver(
-            Mock(),
+            lambda _driver, build_consensus: Mock(consensus=build_consensus(Mock())),
+            build_engine=Mock(),
             tick_ms=10,
             disk=Mock(),
             writer=Mock(),

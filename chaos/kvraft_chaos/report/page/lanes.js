@@ -1,4 +1,4 @@
-// The vertical layout: faults, then nodes, then processes.
+// The vertical layout: faults, then nodes, then the workload's processes, then the probes.
 const AXIS = 30, FAULT_ROW = 20, NODE_ROW = 22, GAP = 12;
 const LANE_MIN = 20, LANE_MAX = 38;
 
@@ -8,7 +8,7 @@ function processLanes(packed) {
   const processes = new Map();
   for (let row = 0; row < run.count; row++) {
     const number = run.process[row];
-    if (!processes.has(number)) processes.set(number, { number, rows: [], from: run.start[row] });
+    if (!processes.has(number)) processes.set(number, { number, rows: [], from: run.start[row], probe: probeOf(row) });
     const process = processes.get(number);
     process.rows.push(row);
     process.to = run.end[row];
@@ -18,18 +18,18 @@ function processLanes(packed) {
     let lane = null;
     if (packed) {
       for (const each of lanes) {
-        if (each.to <= process.from && (lane === null || each.to > lane.to)) lane = each;
+        if (each.probe === process.probe && each.to <= process.from && (lane === null || each.to > lane.to)) lane = each;
       }
     }
     if (lane === null) {
-      lane = { processes: [], rows: [], to: 0 };
+      lane = { processes: [], rows: [], to: 0, probe: process.probe };
       lanes.push(lane);
     }
     lane.processes.push(process.number);
     for (const row of process.rows) lane.rows.push(row);
     lane.to = process.to;
   }
-  lanes.sort((a, b) => a.processes[0] - b.processes[0]);
+  lanes.sort((a, b) => a.probe.localeCompare(b.probe) || a.processes[0] - b.processes[0]);
   for (const lane of lanes) lane.unknown = lane.rows.filter((row) => run.type[row] === INFO);
   return lanes;
 }

@@ -125,10 +125,10 @@ function paintNames() {
   for (const lane of layout.lanes) {
     if (!inSight(lane.y, layout.laneHeight)) continue;
     const y = lane.y + layout.laneHeight / 2;
-    const name = `p${lane.processes[0]}`;
+    const name = lane.probe || `p${lane.processes[0]}`;
     words(name, 16, y, room, ink.ink, `12px ${FONT}`);
     const left = 18 + name.length * 8, more = lane.processes.slice(1).map((each) => `p${each}`).join(" ");
-    if (more) words(more, left, y, view.gutter - left - 4, ink.faint, `10px ${FONT}`);
+    if (more && !lane.probe) words(more, left, y, view.gutter - left - 4, ink.faint, `10px ${FONT}`);
   }
   pen.restore();
   pen.fillStyle = ink.line;

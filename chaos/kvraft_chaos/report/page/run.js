@@ -33,6 +33,10 @@ const keyOf = (row) => text("key", run.key[row]);
 const nodeOf = (row) => text("node", run.node[row]);
 const errorOf = (row) => text("error", run.error[row]);
 
+// The name of the probe that made a call, such as "n1 cas", or "" for a call of the workload.
+const PROBES = { get: "read", cas: "cas", grant: "lease", acquire: "lock", release: "lock" };
+const probeOf = (row) => (keyOf(row)?.startsWith(run.probePrefix) ? `${nodeOf(row) ?? "?"} ${PROBES[nameOf(row)]}` : "");
+
 // The distinct operation rows of these events, except for events that are not on the page.
 function rowsOf(events) {
   const rows = new Set();
