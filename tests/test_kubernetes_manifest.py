@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 import yaml
 from kubernetes_validate.utils import ValidationError, latest_version, validate
-from released import text_of
 
 from kvraft.cli.deploy.restore import STAGED
 from kvraft.config import load, misspelt
 from kvraft.node.server import REMOVED_STATUS
+from tests.harness.releases import text_of
 
 ROOT = Path(__file__).resolve().parents[1]
 MANIFEST = "deploy/kubernetes.yaml"

@@ -39,7 +39,6 @@ def test_a_short_run_agrees_with_the_model():
     assert answers_of([0], 1_000) >= {"AccessResult", "PutResult", *denials}
 
 
-@pytest.mark.slow
 def test_long_runs_agree_with_the_model_and_produce_every_answer():
     assert answers_of(range(1, 9), 2_000) >= {
         "AcquireResult",
@@ -63,7 +62,6 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", IN_THE_CORE)
 def test_random_commands_detect_each_mutant(name):
     with MUTANTS[name].apply(), pytest.raises(AssertionError):

@@ -241,7 +241,6 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
-@pytest.mark.slow
 def test_the_model_detects_each_mutant_of_the_state_machine(mutant, monkeypatch):
     mutant(monkeypatch.setattr)
     assert convicted()

@@ -207,7 +207,6 @@ def test_an_invariant_does_not_reveal_the_value_that_a_put_keeps():
     assert first == second
 
 
-@pytest.mark.slow
 def test_long_runs_compare_every_kind_of_answer():
     answers = sum(map(run_seed, range(25)), Counter())
     assert answers.keys() >= {
@@ -226,7 +225,6 @@ def test_long_runs_compare_every_kind_of_answer():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "leak",
     [

@@ -18,7 +18,7 @@ from recorded.script import SCRIPTS
 
 from kvraft.node.in_memory import MemoryNode
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+pytestmark = pytest.mark.asyncio
 
 FRONTENDS = ("nghttp2", "grpcio", "in-process", "pipeline", "http")
 VOLATILE = re.compile(

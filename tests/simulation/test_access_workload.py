@@ -16,12 +16,10 @@ def test_short_runs_have_faults_and_every_outcome():
     assert sum((Counter(run.counts) for run in runs), Counter()).keys() >= set(COUNTED)
 
 
-@pytest.mark.slow
 def test_a_seed_repeats_its_run():
     assert run_seed(3, workload=ACCESS).trace == run_seed(3, workload=ACCESS).trace
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "kind"),
     [

@@ -226,7 +226,6 @@ def require_equal_states(world):
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda each: type(each).__name__)
-@pytest.mark.slow
 def test_a_repaired_kvraft_goes_on_by_itself(world, bad):
     some_writes(world)
     with bug(bad):
@@ -279,7 +278,6 @@ def require_restored(backup):
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda each: type(each).__name__)
-@pytest.mark.slow
 def test_what_was_before_the_entry_can_be_restored(world, bad):
     some_writes(world)
     with bug(bad):

@@ -1,9 +1,9 @@
 """Random runs are valid with all guards, invalid without some, and repeatable."""
 
 import pytest
-from released import RELEASES, environment_of
 
 from kvraft_chaos.simulation.runs import first_failing, run_seed, run_seeds
+from tests.harness.releases import RELEASES, folder_of
 
 SEEDS = 4
 CHUNK = 2
@@ -21,8 +21,7 @@ def test_three_nodes_keep_every_promise(played, first):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
-@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
 def test_five_nodes_keep_every_promise(played, seed):
     run = played(seed, size=5)
     assert run.size == 5
@@ -31,19 +30,15 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.slow
-def test_replacing_the_nodes_of_a_release_keeps_every_promise(tmp_path, release):
+def test_replacing_the_nodes_of_a_release_keeps_every_promise(release):
     """Its nodes run the core that it had."""
-    environment_of(tmp_path, release)
-    assert run_seed(1, released=tmp_path).violations == []
+    assert run_seed(1, released=folder_of(release)).violations == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
-def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind(tmp_path):
-    environment_of(tmp_path)
+def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind():
     mutant = "upgrade_without_the_last_node"
-    early = (run_seed(seed, released=tmp_path, mutant=mutant) for seed in range(9, 19))
+    early = (run_seed(seed, released=folder_of("0.1"), mutant=mutant) for seed in range(9, 19))
     assert any(run.violations for run in early)
 
 
@@ -51,13 +46,11 @@ def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind(tmp_path):
     "mutant",
     ["normalise_appends", "hold_acks_for_disk", "leader_counts_own_disk"],
 )
-@pytest.mark.slow
 def test_random_seeds_detect_a_missing_guard(mutant):
     _, run = first_failing(SEEDS_TO_DETECT, mutant=mutant)
     assert run is not None
 
 
-@pytest.mark.slow
 def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
     one, other = played(3), played(4)
     assert one.trace != other.trace
@@ -65,7 +58,6 @@ def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.slow
 def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypatch):
     monkeypatch.setattr("kvraft_chaos.simulation.runs.CHUNK", 1)
     alone = [(run.seed, run.trace) for run in map(played, range(3, 5))]
@@ -73,7 +65,6 @@ def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypa
     assert alone == shared
 
 
-@pytest.mark.slow
 def test_an_exception_in_the_simulator_is_a_violation(monkeypatch):
     def broken(_self):
         raise KeyError("C")
@@ -91,7 +82,6 @@ def test_a_campaign_keeps_no_log_of_a_valid_run(played):
     assert (small.operations, small.trace) == (run.operations, run.trace)
 
 
-@pytest.mark.slow
 def test_the_log_of_a_failed_run_ends_at_the_violation(played):
     run = played(1, mutant="hold_acks_for_disk")
     end = run.violations[0].time

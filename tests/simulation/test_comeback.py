@@ -98,7 +98,6 @@ class Client:
 
 
 @pytest.mark.parametrize("seed", [0, 3])
-@pytest.mark.slow
 def test_a_thousand_clients_come_back_without_a_second_outage(seed):
     with World(3, seed, Settings(replica=True)) as world:
         world.boot("A")

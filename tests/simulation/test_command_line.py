@@ -11,8 +11,6 @@ from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.report import figures
 from kvraft_chaos.simulation.runs import run_seed
 
-pytestmark = pytest.mark.slow
-
 FIGURES = (
     "seeds", "violations", "simulated_seconds", "wall_seconds", "client_operations", "elections",
     "crashes", "client_crashes", "snapshots", "wiped_disks", "bit_flips", "expired_leases",
@@ -95,7 +93,6 @@ def test_a_mutant_that_no_seed_detects_is_detected_by_its_schedule(capsys):
     assert "the_leader_changes_between_request_and_commit" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_a_failure_is_kept_and_can_be_repeated(tmp_path, capsys):
     asked = ["--seeds", "1-3", "--mutant", "hold_acks_for_disk", "--json", "--keep", str(tmp_path)]
     assert main(asked) == 1
@@ -131,7 +128,6 @@ def few_mutants():
 
 
 @pytest.mark.usefixtures("few_mutants")
-@pytest.mark.slow
 def test_all_mutants_are_tried(capsys):
     assert main(["--mutants", "--seeds", "1-2"]) == 0
     out = capsys.readouterr().out
@@ -148,7 +144,6 @@ def test_all_mutants_are_tried(capsys):
 
 
 @pytest.mark.usefixtures("few_mutants")
-@pytest.mark.slow
 def test_an_undetected_mutant_is_reported(capsys):
     for name in FEW[1:]:
         del MUTANTS[name]

@@ -29,8 +29,6 @@ from kvraft_chaos.simulation.crashes import (
 )
 from kvraft_chaos.simulation.disk import Crash, SimulatedDisk, SimulatedFile
 
-pytestmark = pytest.mark.slow
-
 SEED = 2
 STATES = 8_000
 """Crash states that are reopened, of the log, of snapshots and of the identity each."""

@@ -17,8 +17,6 @@ from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.world import World
 from tests.support.engines import status, stopped, tell
 
-pytestmark = pytest.mark.slow
-
 WAL = f"{DATA}/wal"
 SNAPSHOTS = f"{DATA}/snapshots"
 PAUSE_S = Timing().repair_pause_ms / 1000

@@ -6,11 +6,11 @@ import subprocess
 import sys
 
 import pytest
-from released import environment_of
 
 from kvraft_chaos.simulation.etcd.workload import ETCD, NATIVE_EVERY
 from kvraft_chaos.simulation.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
+from tests.harness.releases import folder_of
 
 
 @pytest.mark.usefixtures("_whole_runs")
@@ -23,7 +23,6 @@ def test_every_service_is_used_under_faults(played):
     assert run.counts["etcd_locks_granted"] > 2
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
 def test_a_seed_repeats_exactly_in_another_process(played):
     program = (
@@ -39,24 +38,19 @@ def test_a_seed_repeats_exactly_in_another_process(played):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("release", [None, pytest.param("0.3", marks=pytest.mark.slow)])
-@pytest.mark.slow
-def test_writes_are_refused_until_a_rolling_upgrade_ends(tmp_path, release):
-    if release:
-        environment_of(tmp_path, release)
-    run = run_seed(UPGRADE_EVERY, workload=ETCD, released=release and tmp_path)
+@pytest.mark.parametrize("release", [None, "0.3"])
+def test_writes_are_refused_until_a_rolling_upgrade_ends(release):
+    run = run_seed(UPGRADE_EVERY, workload=ETCD, released=release and folder_of(release))
     assert run.violations == []
     assert run.counts["etcd_refused_before_upgrade"] > 0
     assert run.counts["etcd_results"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
 def test_a_session_that_a_node_opens_during_the_final_checks_is_no_duplicate():
     assert run_seed(991, workload=ETCD).violations == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
 def test_writes_continue_during_an_upgrade_from_the_previous_version():
     seed = UPGRADE_EVERY * len(OLD_VERSIONS)
@@ -66,7 +60,6 @@ def test_writes_continue_during_an_upgrade_from_the_previous_version():
     assert run.counts["etcd_results"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize(
     ("mutant", "kind"),

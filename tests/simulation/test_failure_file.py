@@ -33,13 +33,11 @@ def path(failure, tmp_path):
     return failure_file.save(failure, tmp_path / "found")
 
 
-@pytest.mark.slow
 def test_a_failure_survives_saving_and_loading(failure, path):
     assert failure_file.load(path) == failure
     assert path.name == f"{MUTANT}-{failure.seed}.json"
 
 
-@pytest.mark.slow
 def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert len(failure.shrunk) < len(failure.plan)
     assert [fault for fault in failure.plan if fault in failure.shrunk] == failure.shrunk
@@ -49,7 +47,6 @@ def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert failure_file.repeats(failure, [whole, shrunk])
 
 
-@pytest.mark.slow
 def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     other = "4242" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
     program = (
@@ -70,7 +67,6 @@ def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
 
 
 @pytest.mark.usefixtures("_remembered")
-@pytest.mark.slow
 def test_a_different_trace_with_the_same_code_is_reported(path, capsys):
     content = json.loads(path.read_text())
     content["shrunk_trace"] += 1
@@ -80,7 +76,6 @@ def test_a_different_trace_with_the_same_code_is_reported(path, capsys):
 
 
 @pytest.mark.usefixtures("_remembered")
-@pytest.mark.slow
 def test_a_different_trace_with_other_code_is_accepted(path, capsys):
     content = json.loads(path.read_text())
     content["shrunk_trace"] += 1

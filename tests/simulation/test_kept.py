@@ -30,7 +30,6 @@ def test_a_kept_failure_does_not_recur(failure):
     assert violations(failure, mutant=None) == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_whole_runs")
 def test_a_kept_failure_occurs_with_its_bug(failure):
     """A file whose plan no longer meets the bug shows nothing: record it again, or remove it."""

@@ -16,8 +16,6 @@ from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.node import DATA, ENTRY_BYTES, Settings
 from kvraft_chaos.simulation.world import World
 
-pytestmark = pytest.mark.slow
-
 MIB = 1 << 20
 WRITES_PER_S = 100
 BATCH = 20

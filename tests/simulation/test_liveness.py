@@ -1,11 +1,8 @@
 """A majority serves although the faults outside it never heal."""
 
-import pytest
-
 from kvraft_chaos.simulation.runs import run_seed
 
 
-@pytest.mark.slow
 def test_a_majority_serves_whatever_the_others_do():
     lasting = set()
     for seed in (1, 2):

@@ -31,7 +31,6 @@ def write_every_50_ms(world, written_at):
         world.write(leader)
 
 
-@pytest.mark.slow
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(monkeypatch):
     monkeypatch.setattr(Register, "clients", CALLERS)
     monkeypatch.setattr("kvraft_chaos.simulation.workload_clients.PAUSE", (0.0, 0.5))
@@ -145,7 +144,6 @@ def test_random_changes_detect_a_missing_safety_check(mutant, first, kinds):
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 16])
-@pytest.mark.slow
 def test_random_changes_under_faults_break_nothing(seed):
     run = run_seed(seed, workload=MEMBERS)
 

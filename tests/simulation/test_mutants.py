@@ -16,7 +16,6 @@ def test_every_guard_is_turned_off_by_a_mutant():
     assert off == set(Switches.__dataclass_fields__)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_schedule_of_a_mutant_detects_it(name):
     mutant = MUTANTS[name]
@@ -47,7 +46,6 @@ def changed(product):
 
 
 @pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if not each.off])
-@pytest.mark.slow
 def test_a_patch_changes_the_code_and_is_undone(product, name):
     with MUTANTS[name].apply():
         assert changed(product)
@@ -85,7 +83,6 @@ def test_a_verdict_names_what_detected_the_mutant():
     )
 
 
-@pytest.mark.slow
 def test_a_harmless_change_is_not_caught(monkeypatch):
     schedule = "power_loss_keeps_acknowledged_entries"
     harmless = registry.Mutant("harmless", "Nothing.", schedule=schedule, finding="lost")

@@ -23,8 +23,6 @@ from kvraft_chaos.simulation.nemesis import (
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.world import World
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = Settings(
     replica=True,
     snapshot_every=30,

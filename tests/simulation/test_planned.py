@@ -12,8 +12,6 @@ from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.planned import PlannedCampaign
 from kvraft_chaos.topology import NODES
 
-pytestmark = pytest.mark.slow
-
 EVERY_MS, FOR_MS = 500, 400
 PEERS = {"node": "leader", "where": "peers"}
 NOT_SIMULATED = {

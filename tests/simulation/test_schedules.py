@@ -10,8 +10,6 @@ from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.schedules import SCHEDULES, elections
 
-pytestmark = pytest.mark.slow
-
 HOLDS = [(name, seed) for name, each in SCHEDULES.items() for seed in each.seeds]
 GUARDS = [(name, off) for name, each in SCHEDULES.items() for off in each.guards]
 MUTANTS_OFF = {(each.schedule, each.off) for each in MUTANTS.values()}

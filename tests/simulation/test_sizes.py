@@ -77,6 +77,5 @@ def test_seven_nodes_go_on_without_three_and_not_without_four():
         assert world.violations == []
 
 
-@pytest.mark.slow
 def test_seven_nodes_keep_every_promise():
     assert run_seed(1, size=7).violations == []

@@ -2,12 +2,8 @@
 
 from collections import Counter
 
-import pytest
-
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.strangers import COUNTED, ORIGINS, STRANGERS, Origin
-
-pytestmark = pytest.mark.slow
 
 
 def test_runs_have_every_event_and_no_violation():

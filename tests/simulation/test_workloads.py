@@ -46,7 +46,6 @@ def seen(monkeypatch):
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
-@pytest.mark.slow
 def test_each_workload_is_valid_under_faults(workload, seen):
     run = run_seed(SEED, workload=workload, plan=PLAN)
     (clients,) = seen
@@ -59,7 +58,6 @@ def test_each_workload_is_valid_under_faults(workload, seen):
     assert run.operations > OPERATIONS_MIN
 
 
-@pytest.mark.slow
 def test_a_checker_without_a_verdict_is_counted(monkeypatch):
     def gives_up(key, history, **_limits):
         return KeyReport(key, Verdict.UNKNOWN, len(history), 0)
@@ -85,7 +83,6 @@ WRITTEN = {"register": [Fault(4.246, "client_loss", ("c2", "C"), 5.77, 0.2235)]}
         ("watch", "watch_repeats_after_resume", "watches", 1),
     ],
 )
-@pytest.mark.slow
 def test_the_checker_of_a_workload_detects_a_mutant(played, workload, mutant, finding, first):
     assert mutant in MUTANTS
     found = []
@@ -97,7 +94,6 @@ def test_the_checker_of_a_workload_detects_a_mutant(played, workload, mutant, fi
     pytest.fail(f"{mutant} was only found by {found}")
 
 
-@pytest.mark.slow
 def test_a_seed_gives_the_same_history(seen):
     runs = [run_seed(SEED, workload="lock", plan=PLAN) for _ in range(2)]
     one, other = (clients.recorder.events for clients in seen)
@@ -105,7 +101,6 @@ def test_a_seed_gives_the_same_history(seen):
     assert one == other
 
 
-@pytest.mark.slow
 def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen):
     dies = [Fault(at, "client_crash", ("c1", "A"), 0.5) for at in (2.7, 4.7, 6.7)]
     run = run_seed(3, workload="lock", plan=dies)
@@ -121,7 +116,6 @@ def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen
     assert run.violations == []
 
 
-@pytest.mark.slow
 def test_a_failure_remembers_its_workload(played, monkeypatch, tmp_path, capsys):
     monkeypatch.setattr(failure_file, "run_seed", played)
     run = played(1, workload="fenced-counter", mutant="fence_not_checked", plan=[])
@@ -133,7 +127,6 @@ def test_a_failure_remembers_its_workload(played, monkeypatch, tmp_path, capsys)
     assert json.loads(capsys.readouterr().out)["exact"] is True
 
 
-@pytest.mark.slow
 def test_the_command_line_runs_a_workload(played, monkeypatch, capsys):
     monkeypatch.setattr("kvraft_chaos.simulation.runs.run_seed", played)
     asked = ["--workload", "fenced-counter", "--mutant", "fence_not_checked", "--seeds", "1"]

@@ -4,13 +4,13 @@ import asyncio
 from contextlib import ExitStack
 
 import pytest
-from patience import be_patient
 
 from kvraft.api.access.passwords import Cost, Passwords
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft_client import Client, shared
 from kvraft_client.credential import CLEARTEXT_VARIABLE, VARIABLES
 from kvraft_client.testing import MemoryStore
+from tests.harness.waiting import be_patient
 
 TIMEOUT_S = 60.0
 

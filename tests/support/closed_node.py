@@ -10,7 +10,6 @@ import grpc.aio
 import h11
 from google.protobuf.json_format import MessageToJson, ParseDict
 from http_node import HttpNode, close
-from steady_loop import steady
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd.services import EtcdServices
@@ -37,6 +36,7 @@ from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.credentials import Credential
 from kvraft.v1 import error_pb2, kv_pb2
+from tests.harness.waiting import use_own_time
 
 RECOVERY_TOKEN = "recovery-" + "r" * 32
 PIPELINE = "/kvraft.v1.KVService/Pipeline"
@@ -268,7 +268,7 @@ def _details(error: grpc.aio.AioRpcError) -> dict[str, str] | None:
 @asynccontextmanager
 async def closed_node(mode=Mode.ON, limits=None, node_type=MemoryNode):
     """Yield a node that has all `USERS`."""
-    steady()
+    use_own_time()
     node = node_type()
     async with AsyncExitStack() as stack:
         stack.callback(node.environment.stop)

@@ -1,7 +1,6 @@
 """Helpers for in-process tests of the etcd API's streams, leases and locks."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from math import inf
 
 import grpc.aio
@@ -26,9 +25,3 @@ async def failure(call: Awaitable) -> tuple[str, str]:
     with pytest.raises(grpc.aio.AioRpcError) as raised:
         await call
     return raised.value.code().name, raised.value.details()
-
-
-async def until(holds: Callable[[], object]) -> None:
-    """Poll a condition. The test's timeout bounds the wait."""
-    while not holds():
-        await asyncio.sleep(0.002)

@@ -10,7 +10,6 @@ import trustme
 from raw_http2 import RawClient
 from scheduling import loop_scheduler
 from scripted_node import ScriptedNode
-from steady_loop import steady
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
@@ -20,15 +19,9 @@ from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.server import HttpServer
 from kvraft.net.tls import Certificates, TlsFiles
 from kvraft.scheduler import BUDGET_S
+from tests.harness.waiting import eventually, use_own_time
 
 MEGABYTE = 1_000_000
-
-
-async def eventually(condition, limit_s=30):
-    """Wait for a state of the node that no frame reports."""
-    async with asyncio.timeout(limit_s):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 def credentials(folder):
@@ -104,7 +97,7 @@ class FrontendNode(logging.Handler):
 
 @asynccontextmanager
 async def serving(tls=None, budget_s=BUDGET_S, **limits):
-    steady()
+    use_own_time()
     served = FrontendNode(ServiceLimits(**limits), tls, budget_s)
     logging.getLogger().addHandler(served)
     await served.server.start()

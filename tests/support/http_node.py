@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 import h11
 from scripted_node import ScriptedNode
-from steady_loop import steady
 
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.frontends.http.server import HttpServer
+from tests.harness.waiting import use_own_time
 
 
 class Answer(NamedTuple):
@@ -100,7 +100,7 @@ async def serving(
     **options,
 ):
     """A node of a formed cluster, which serves both ports. `options` go to `Services`."""
-    steady()
+    use_own_time()
     if node is None:
         node = ScriptedNode()
         node.form()

@@ -5,8 +5,6 @@ import threading
 from contextlib import ExitStack, contextmanager
 from itertools import count
 
-from waiting import until
-
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.cli.data.migration.access import Access
@@ -18,6 +16,7 @@ from kvraft.etcd.permission_pb2 import Permission
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.node.in_memory import MemoryNode
 from kvraft_client import Client
+from tests.harness.waiting import until
 
 PATIENT = ("--timeout", "120")
 READS = ("Range", "TimeToLive", "Leases", "Get", "List", "Status", "Authenticate")

@@ -4,13 +4,12 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 
-from steady_loop import steady
-
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.transport.framing import Address
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.problems import Code, Problem
 from kvraft_chaos.machine import free_ports
+from tests.harness.waiting import use_own_time
 
 LIMIT_S = 10.0
 
@@ -214,7 +213,7 @@ async def running(*nodes: Node) -> AsyncIterator[None]:
 
     A test that expects something there sets a handler of its own first.
     """
-    steady()
+    use_own_time()
     troubles: list[dict] = []
     loop = asyncio.get_running_loop()
     if loop.get_exception_handler() is None:

@@ -7,10 +7,10 @@ import pytest
 import pytest_asyncio
 from grpc_wire import FRONTENDS, Frontend, Wire
 from scripted_node import ScriptedNode
-from steady_loop import steady
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
+from tests.harness.waiting import use_own_time
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def frontend(request: pytest.FixtureRequest) -> Frontend:
 async def wire(
     frontend: Frontend, node: ScriptedNode, limits: ServiceLimits
 ) -> AsyncIterator[Wire]:
-    steady()
+    use_own_time()
     server = frontend(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:

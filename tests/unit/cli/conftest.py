@@ -7,11 +7,11 @@ import sys
 import pytest
 from fake_node import FakeNode
 from few_tries import few_tries  # noqa: F401 - a fixture
-from patience import be_patient
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import reachability
+from tests.harness.waiting import be_patient
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ import sys
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from typer.testing import CliRunner
-from waiting import until
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import credentials
+from tests.harness.waiting import until
 
 
 @pytest.fixture
@@ -176,7 +176,6 @@ def test_quotas():
     run("quota set a/ --bytes 1KB", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["lock job", "once job --per day"])
 def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
     token = node.user("cron", "lock job", "read,write kvraft/once/job/")
@@ -189,7 +188,6 @@ def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
     assert node.refusals() == ()
 
 
-@pytest.mark.slow
 def test_bench_takes_the_credential(node):
     before = node.store.node.machine.revision
     words = "bench --workload put --callers 1 --seconds 0.2 --timeout 60"

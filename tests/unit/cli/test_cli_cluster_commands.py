@@ -12,7 +12,6 @@ import pytest
 import typer
 from fake_answers import NO_QUORUM, deny
 from fake_node import FakeNode
-from patience import be_patient
 
 from kvraft.cli.admin.snapshots import backup_target
 from kvraft.cli.admin.status import named_problems, print_nodes
@@ -20,6 +19,7 @@ from kvraft.cli.ui.arguments import names_in
 from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client.values import NodeStatus, NodeWarning, PeerStatus
+from tests.harness.waiting import be_patient
 
 
 def test_leases_as_json(kvraft, node):

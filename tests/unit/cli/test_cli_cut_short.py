@@ -12,12 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 from fake_node import deny
-from waiting import until
 
 from kvraft.cli.ui.exit_status import printing_result
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import until
 
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="lost")
 CHANGES = {

@@ -13,11 +13,10 @@ from pathlib import Path
 import grpc
 import pytest
 from fake_node import deny
-from patience import be_patient
-from waiting import until
 
 from kvraft.cli.data import importing
 from kvraft.cli.data.exports import ExportError, read
+from tests.harness.waiting import be_patient, until
 
 MANUAL = Path(__file__).parents[3] / "docs/moving.md"
 DATA = {"app/": b"", "app/bin": b"\0\xff", "app/name": "Käse\n".encode(), "ключ": b"{}"}
@@ -293,7 +292,6 @@ def test_ctrl_c_says_how_far_it_came(begin, node, tmp_path):
     assert (process.communicate(timeout=60)[1], process.returncode) == (told, 130)
 
 
-@pytest.mark.slow
 def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
     programs = {
         "consul": f"[ $2 = export ] || exec cat > out; cat <<'END'\n{json.dumps(CONSUL[:1])}\nEND",

@@ -12,8 +12,6 @@ from fake_node import NO_QUORUM
 
 from kvraft.cli.locks.supervision import grace_period
 
-pytestmark = pytest.mark.slow
-
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 INNER = """
 trap '' HUP  # what a terminal sends as it closes is not meant here

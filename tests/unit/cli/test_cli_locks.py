@@ -6,21 +6,18 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
-import waiting
 from fake_node import NO_QUORUM, deny
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import Lock
+from tests.harness.waiting import until
 
 SHOW = 'import os; print(os.environ["KVRAFT_LOCK"], os.environ["KVRAFT_FENCE"])'
 HIDE_CURSOR, SHOW_CURSOR = b"\x1b[?25l", b"\x1b[?25h"
-
-until = partial(waiting.until, limit_s=60.0)
 
 
 def python(code):

@@ -21,7 +21,7 @@ def nothing(request, context):
 GONE = deny(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", message="kept no more", oldest_revision=9)
 
 
-def until(node, events):
+def end_after(node, events):
     """Let a watch end with an error after so many events: by itself it never ends."""
     node.cut_after = events
     node.script["Watch"] = [nothing, nothing, GONE]
@@ -32,7 +32,7 @@ def test_changes_as_json(kvraft, node):
     kvraft("put", "k", "b")
     kvraft("put", "other", "c")
     kvraft("delete", "k")
-    until(node, 4)
+    end_after(node, 4)
     result = kvraft("watch", "k", "--from-revision", "2", "--previous", "-o", "json")
     first, second, third = map(json.loads, result.stdout.splitlines())
 
@@ -59,7 +59,7 @@ def test_changes_for_people(kvraft, node):
         node.store.put(b"p/1", b"b")
         node.store.put(b"q", b"")
         node.store.events[1].cause = watch_pb2.CAUSE_EXPIRED
-    until(node, 3)
+    end_after(node, 3)
     result = kvraft("watch", "--prefix", "p/", "--from-revision", "1", "--previous")
 
     assert result.stdout.splitlines() == [
@@ -73,9 +73,9 @@ def test_a_range_and_only_one_kind_of_change(kvraft, node):
     for key in "abc":
         kvraft("put", key, "v")
     kvraft("delete", "b")
-    until(node, 4)
+    end_after(node, 4)
     written = kvraft("watch", "--start", "b", "--from-revision", "2", "--no-deletes")
-    until(node, 4)
+    end_after(node, 4)
     gone = kvraft("watch", "--start", "a", "--end", "c", "--from-revision", "2", "--no-puts")
 
     assert written.stdout.splitlines() == ["3 put b v", "4 put c v"]

@@ -3,17 +3,17 @@
 import asyncio
 
 import pytest
-from steady_loop import steady
 
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft_client import NotApplied, OutcomeUnknown
+from tests.harness.waiting import use_own_time
 
 STEP_S = 0.01
 
 
 def measure(operation, callers=1, seconds=0.2, **options):
     async def run():
-        steady()
+        use_own_time()
         return await closed_loop(operation, callers, seconds, **options)
 
     return asyncio.run(run())

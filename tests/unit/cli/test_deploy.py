@@ -163,7 +163,6 @@ class StoppedProject(Compose):
         return ()
 
 
-@pytest.mark.slow
 def test_each_step_of_a_ca_rotation_trusts_the_certificates_of_the_one_before(tmp_path):
     project = StoppedProject(tmp_path)
     project.before()

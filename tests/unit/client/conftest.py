@@ -8,10 +8,10 @@ import threading
 import pytest
 from fake_node import FakeNode, FakeStore
 from few_tries import few_tries  # noqa: F401 - a fixture
-from patience import be_patient
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import MemoryStore
+from tests.harness.waiting import be_patient
 
 
 class SyncDriver:

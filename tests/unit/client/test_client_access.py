@@ -7,7 +7,6 @@ import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from hypothesis import given
 from hypothesis import strategies as st
-from waiting import until
 
 from kvraft.api.native import access as handlers
 from kvraft.core.access_commands import token_digest
@@ -23,6 +22,7 @@ from kvraft_client import (
     rpc,
 )
 from kvraft_client.access import Grant
+from tests.harness.waiting import until
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ import asyncio
 import threading
 
 import pytest
-from waiting import until
 
 from kvraft_client import AsyncClient, Client, FenceRequired, InvalidRequest
+from tests.harness.waiting import until
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 import pytest
 from grpc_wire import FRONTENDS
 from named_node import NamedNodes
-from own_time import own_time
 
 from kvraft.formats.cluster_name import abbreviated
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.errors import UpgradePending
+from tests.harness.waiting import own_time
 
 
 @pytest.fixture(scope="module", params=FRONTENDS)

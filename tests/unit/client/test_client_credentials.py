@@ -7,7 +7,6 @@ import traceback
 
 import pytest
 from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
-from waiting import until
 
 from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_client import (
@@ -21,6 +20,7 @@ from kvraft_client import (
 from kvraft_client.config import configure
 from kvraft_client.credential import credential_of
 from kvraft_client.naming import metadata_of
+from tests.harness.waiting import until
 
 SECRET = "kvr_" + "5ec2e7" * 10
 ELSEWHERE = "db1.invalid:4379"

@@ -9,11 +9,11 @@ import grpc
 import pytest
 from fake_members import FakeCluster
 from fake_node import NO_QUORUM
-from waiting import until
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client._async.discovery import Discovery as AsyncDiscovery
 from kvraft_client.policy import discovery
+from tests.harness.waiting import until
 
 
 @pytest.fixture(autouse=True)

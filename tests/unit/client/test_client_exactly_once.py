@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 from fake_node import NO_QUORUM, FakeNode, FakeStore, bare, deny, lost
-from own_time import own_time
 
 from kvraft_client import (
     Abandoned,
@@ -31,6 +30,7 @@ from kvraft_client import (
 )
 from kvraft_client.conditions import value
 from kvraft_client.rpc import GET
+from tests.harness.waiting import own_time
 
 Code = grpc.StatusCode
 LOST = bare(Code.UNAVAILABLE)

@@ -5,7 +5,8 @@ import subprocess
 import sys
 
 import pytest
-from released import environment_of
+
+from tests.harness.releases import environment_of, folder_of
 
 WARNED = """
 import warnings, kvraft_client.operations
@@ -50,11 +51,11 @@ def test_values_and_errors_need_no_grpc():
     assert run(program).startswith("False <function put")
 
 
-def test_the_package_loads_no_more_modules_than_its_release(tmp_path):
+def test_the_package_loads_no_more_modules_than_its_release():
     program = "import sys, kvraft_client; print(len(sys.modules), kvraft_client.__file__)"
-    now, released = run(program), run(program, environment_of(tmp_path, "0.2"))
+    now, released = run(program), run(program, environment_of("0.2"))
 
-    assert str(tmp_path) in released
+    assert str(folder_of("0.2")) in released
     assert int(now.split()[0]) <= int(released.split()[0])
 
 

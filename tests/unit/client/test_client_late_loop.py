@@ -8,12 +8,12 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 from fake_node import bare
-from waiting import until
 
 from kvraft_client import AsyncClient, Client, InvalidRequest, LeaseState, LockLost
 from kvraft_client._backends import late_loop
 from kvraft_client._backends.late_loop import LoopWatchdog
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import until
 
 TTL_S = 0.3
 

@@ -8,8 +8,6 @@ import grpc
 import pytest
 from fake_node import bare, deny
 from moved_clock import Clock
-from own_time import own_time
-from waiting import until
 
 from kvraft_client import (
     AsyncClient,
@@ -29,6 +27,7 @@ from kvraft_client._backends import threads
 from kvraft_client._sync.leases import Lease
 from kvraft_client.conditions import exists
 from kvraft_client.environment import boot_time
+from tests.harness.waiting import own_time, until
 
 GONE = deny(grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")
 

@@ -10,10 +10,10 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from waiting import until
 
 from kvraft_client import AsyncClient, Client, LockLost
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import until
 
 
 @pytest.mark.usefixtures("patient_close")

@@ -16,7 +16,6 @@ import grpc
 import pytest
 from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 from typer.testing import CliRunner
-from waiting import until
 
 from kvraft.cli.app import app
 from kvraft.core.access_commands import token_digest
@@ -24,6 +23,7 @@ from kvraft.v1 import access_pb2, access_pb2_grpc
 from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, PermissionDenied, QuotaExceeded
 from kvraft_client.access import Grant, LeaseQuota
+from tests.harness.waiting import until
 
 TTL_S = 1_000
 LOGIN = {"user": "shop", "password": "pass word "}

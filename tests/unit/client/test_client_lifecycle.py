@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 import trustme
-from waiting import until
 
 from kvraft_client import (
     AsyncClient,
@@ -20,6 +19,7 @@ from kvraft_client import (
     OutcomeUnknown,
     Unreachable,
 )
+from tests.harness.waiting import until
 
 
 def test_many_threads_share_one_client(start):

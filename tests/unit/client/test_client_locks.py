@@ -7,8 +7,6 @@ import grpc
 import pytest
 from fake_node import NO_QUORUM, bare, deny, lost
 from moved_clock import Clock
-from own_time import own_time
-from waiting import until
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import (
@@ -26,6 +24,7 @@ from kvraft_client import (
     Unreachable,
 )
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import own_time, until
 
 
 def in_thread(function):

@@ -8,13 +8,13 @@ import grpc
 import pytest
 from fake_node import NO_QUORUM, bare
 from moved_clock import Clock
-from waiting import until
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Lease, LockLost
 from kvraft_client._backends import threads
 from kvraft_client.environment import boot_time
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import until
 
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 

@@ -8,8 +8,6 @@ import grpc
 import pytest
 from fake_node import NO_QUORUM, bare, deny
 from moved_clock import Clock
-from own_time import own_time
-from waiting import until
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import (
@@ -22,6 +20,7 @@ from kvraft_client import (
 )
 from kvraft_client.environment import boot_time
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import own_time, until
 
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 

@@ -9,12 +9,7 @@ from fake_node import NO_QUORUM
 
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Deadlock, LockLost, LockTimeout
 from kvraft_client.policy.progress import Phase
-
-
-async def eventually(condition):
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.005)
+from tests.harness.waiting import eventually
 
 
 @pytest.mark.usefixtures("frequent_renewals")

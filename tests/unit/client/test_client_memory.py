@@ -6,7 +6,6 @@ import sys
 import time
 
 import pytest
-from waiting import until
 
 from kvraft_client import (
     Applied,
@@ -22,6 +21,7 @@ from kvraft_client import (
 )
 from kvraft_client.policy.retry import RetrySettings
 from kvraft_client.testing import MemoryStore
+from tests.harness.waiting import until
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ import threading
 from contextlib import suppress
 
 import pytest
-from waiting import until
 
 from kvraft_client import Client, ClientClosed, KvraftError, LockLost, NotApplied, OutcomeUnknown
+from tests.harness.waiting import until
 
 
 class Interrupting:
@@ -52,7 +52,6 @@ OUTER = {
 
 
 @pytest.mark.parametrize("outer", OUTER)
-@pytest.mark.slow
 def test_a_nested_write_is_possible_at_any_step_of_another_call(start, outer):
     """As from a finaliser that the garbage collector runs during a call."""
     node = start()

@@ -6,9 +6,9 @@ import sys
 import threading
 
 import grpc
-from patience import be_patient
 
 from kvraft_client import Client
+from tests.harness.waiting import be_patient
 
 
 def test_retries_and_failovers_are_logged(start, connect, caplog, monkeypatch):

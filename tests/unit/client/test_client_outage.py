@@ -13,7 +13,6 @@ import pytest
 import trustme
 from fake_node import NO_QUORUM, FakeNode
 from shared_address import SharedAddress
-from waiting import until
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
@@ -22,6 +21,7 @@ from kvraft_client._sync.caller import AttemptError
 from kvraft_client.policy import outage
 from kvraft_client.policy.progress import Phase
 from kvraft_client.policy.retry import Failure
+from tests.harness.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -264,7 +264,6 @@ async def test_failed_calls_leave_no_call_objects():
         gc.enable()
 
 
-@pytest.mark.slow
 def test_an_idle_client_stops_reconnecting(connect):
     """gRPC alone would connect about once a second, forever."""
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:

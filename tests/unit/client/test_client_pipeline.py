@@ -7,14 +7,13 @@ import threading
 import grpc
 import pytest
 from fake_node import NO_QUORUM, bare, deny, lost
-from own_time import own_time
-from waiting import until
 
 from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient, Client, NotApplied, OutcomeUnknown, actions, rpc
 from kvraft_client._backends import aio, threads
 from kvraft_client.config import ClientConfig
 from kvraft_client.rpc import GET
+from tests.harness.waiting import own_time, until
 
 Code = grpc.StatusCode
 

@@ -2,12 +2,11 @@
 
 import asyncio
 
-from waiting import until
-
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._backends import aio, threads
 from kvraft_client.contact import ChannelHealth
 from kvraft_client.environment import boot_time
+from tests.harness.waiting import until
 
 MESSAGES = [
     kv_pb2.PipelineResponse(

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 from moved_clock import Clock
-from waiting import until
 
 from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.caller import AttemptError, Probes
 from kvraft_client._backends import aio
 from kvraft_client.policy.retry import Attempts, Failure, RetrySettings
+from tests.harness.waiting import until
 
 DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
 

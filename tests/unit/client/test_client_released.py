@@ -6,18 +6,18 @@ import sys
 
 import pytest
 import signatures
-from released import RELEASES, environment_of
+
+from tests.harness.releases import RELEASES, environment_of
 
 INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
 """They wrote messages for the client, and had no underscore."""
 
 
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.slow
-def test_each_function_takes_what_it_took(release, tmp_path):
+def test_each_function_takes_what_it_took(release):
     asked = subprocess.run(
         [sys.executable, signatures.__file__],
-        env=environment_of(tmp_path, release),
+        env=environment_of(release),
         capture_output=True,
         text=True,
         check=False,

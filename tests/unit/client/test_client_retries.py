@@ -7,7 +7,6 @@ import grpc
 import pytest
 from fake_node import NO_QUORUM, bare, deny
 from moved_clock import Clock
-from own_time import own_time
 
 from kvraft_client import (
     Compacted,
@@ -27,6 +26,7 @@ from kvraft_client import (
 from kvraft_client._backends.threads import QUIET_S
 from kvraft_client.policy.retry import Attempts, RetrySettings
 from kvraft_client.rpc import transmittable
+from tests.harness.waiting import own_time
 
 Code = grpc.StatusCode
 

@@ -11,11 +11,11 @@ import pytest
 from fake_members import FakeCluster
 from fake_node import NO_QUORUM
 from shared_address import SharedAddress
-from waiting import until
 
 from kvraft_client import AsyncClient, Client, KvraftError
 from kvraft_client.policy.redial import PAUSE_FIRST_S, PAUSE_MAX_S, QUICK_DIALS, Redials
 from kvraft_client.policy.retry import RetrySettings
+from tests.harness.waiting import until
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import grpc
 import pytest
-from waiting import until
 
 from kvraft_client import Client
+from tests.harness.waiting import until
 
 
 class Relay:

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from unittest import mock
 
 import pytest
-from own_time import own_time
 
 from kvraft_client import Client, InvalidRequest, Unavailable
+from tests.harness.waiting import own_time
 
 
 def patched(question):

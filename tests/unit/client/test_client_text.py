@@ -133,7 +133,6 @@ def test_action_is_read_and_written(text):
 
 @given(st.text())
 @example("K\u00e4se \U0001f600 \b\f\0\x7f\u2028 \\u00e4 \\\u00e4")
-@pytest.mark.slow
 def test_a_string_from_json_dumps_means_the_text_it_was_made_from(text):
     string = json.dumps(text)
     assert parse_action(f"value = {string}") == actions.set(text)

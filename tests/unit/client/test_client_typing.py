@@ -4,12 +4,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).resolve().parents[3]
 
 
-@pytest.mark.slow
 def test_mypy_accepts_the_api_and_refuses_the_mistakes():
     """Each `type: ignore` there that nothing needs is an error."""
     result = subprocess.run(

@@ -11,8 +11,6 @@ import pytest
 from fake_answers import deny
 from fake_node import NO_QUORUM, bare
 from moved_clock import Clock
-from own_time import own_time
-from waiting import until
 
 from kvraft_client import (
     AsyncClient,
@@ -23,6 +21,7 @@ from kvraft_client import (
     NoQuorum,
 )
 from kvraft_client.policy.progress import WatchPosition
+from tests.harness.waiting import own_time, until
 
 Code = grpc.StatusCode
 

@@ -7,11 +7,10 @@ import time
 
 import pytest
 from fake_node import FakeNode
-from own_time import own_time
-from waiting import until
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, InvalidRequest, Unavailable
+from tests.harness.waiting import own_time, until
 
 
 def test_waiting_for_the_next_change_has_a_timeout(store):

@@ -73,7 +73,6 @@ def test_a_client_that_gets_no_thread_can_be_closed(node, monkeypatch):
     ],
     ids=["none", "too few", "no more"],
 )
-@pytest.mark.slow
 def test_a_client_under_a_limit_goes_on_or_ends(node, code, processes, printed):
     # The program limits itself: a process full of gRPC's threads should not fork without exec.
     another_user = "import os; os.setgroups([]); os.setgid(54_321); os.setuid(54_321)\n"

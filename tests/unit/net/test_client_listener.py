@@ -10,7 +10,6 @@ from random import Random
 import pytest
 import trustme
 from scheduling import ManualLoop, loop_scheduler
-from steady_loop import steady
 
 from kvraft.net import client_listener, handshake_queue
 from kvraft.net.client_listener import ClientListener
@@ -19,6 +18,7 @@ from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
 from kvraft.scheduler import Priority
+from tests.harness.waiting import eventually, use_own_time
 
 pytestmark = pytest.mark.asyncio
 AUTHORITY = trustme.CA()
@@ -82,13 +82,13 @@ class Port:
         return sock
 
     async def accepted(self):
-        await until(lambda: self.protocols and hasattr(self.protocols[-1], "transport"))
+        await eventually(lambda: self.protocols and hasattr(self.protocols[-1], "transport"))
         return self.protocols[-1]
 
 
 @asynccontextmanager
 async def listening(tls=None, kind=Recorder, connect=None, scheduler=None, **options):
-    steady()
+    use_own_time()
     port = Port(kind)
     options = {"limit": 1_000, "handshake_s": 30.0} | options
     scheduler = scheduler or loop_scheduler()
@@ -100,13 +100,7 @@ async def listening(tls=None, kind=Recorder, connect=None, scheduler=None, **opt
         await port.listener.close()
         for sock in port.sockets:
             sock.close()
-        await until(lambda: not port.listener.connections)
-
-
-async def until(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.001)
+        await eventually(lambda: not port.listener.connections)
 
 
 async def send(sock, data):
@@ -199,9 +193,9 @@ async def test_a_connection_counts_until_it_is_closed_whatever_its_protocol(capl
         assert transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         port.protocols[0].transport.set_protocol(Recorder())
         first.close()
-        await until(lambda: port.listener.connections == 1)
+        await eventually(lambda: port.listener.connections == 1)
         port.dial()
-        await until(lambda: len(port.protocols) == 3)
+        await eventually(lambda: len(port.protocols) == 3)
 
 
 async def test_a_burst_is_accepted_in_batches():
@@ -219,7 +213,7 @@ async def test_closing_ends_handshakes_but_not_established_connections(tls):
     async with listening(tls) as port:
         established, silent = await TlsClient(port).shake(), port.dial()
         protocol = await port.accepted()
-        await until(lambda: port.listener.connections == 2)
+        await eventually(lambda: port.listener.connections == 2)
         await port.listener.close()
         assert await receive(silent) == b""
         protocol.transport.write(b"open")
@@ -241,7 +235,7 @@ async def test_data_and_close_notify_directly_behind_the_handshake_arrive(tls, k
             client.session.unwrap()
         await client.flush()
         protocol = await port.accepted()
-        await until(lambda: "lost" in protocol.events)
+        await eventually(lambda: "lost" in protocol.events)
         assert (protocol.received == data, protocol.events) == (True, ["eof", "lost"])
 
 
@@ -250,17 +244,17 @@ async def test_a_request_arrives_although_its_client_left_before_the_last_step(t
     async with listening(tls, scheduler=loop.scheduler) as port:
         client = TlsClient(port)
         await client.hello()
-        await until(lambda: loop.ready)
+        await eventually(lambda: loop.ready)
         loop.iterate()
         await client.complete(client.session.do_handshake)
         client.encrypt(b"request")
         await client.flush()
         client.sock.shutdown(socket.SHUT_WR)
         (handshake,) = port.listener._acceptor.handshakes
-        await until(lambda: handshake._is_at_eof)
+        await eventually(lambda: handshake._is_at_eof)
         loop.iterate()
         protocol = await port.accepted()
-        await until(lambda: "lost" in protocol.events)
+        await eventually(lambda: "lost" in protocol.events)
         assert (protocol.received, protocol.events) == (b"request", ["eof", "lost"])
 
 
@@ -275,7 +269,7 @@ async def test_a_protocol_that_pauses_stops_the_client(tls):
         assert (sending.done(), protocol.received) == (False, b"")
         protocol.transport.resume_reading()
         await sending
-        await until(lambda: len(protocol.received) == 16 << 20)
+        await eventually(lambda: len(protocol.received) == 16 << 20)
 
 
 async def test_a_slow_reader_pauses_the_protocol_and_gets_everything_before_close_notify(tls):
@@ -289,7 +283,7 @@ async def test_a_slow_reader_pauses_the_protocol_and_gets_everything_before_clos
         protocol.transport.close()
         while data := await client.read():
             written -= len(data)
-        await until(lambda: "lost" in protocol.events)
+        await eventually(lambda: "lost" in protocol.events)
         assert (written, protocol.events) == (0, ["pause", "resume", "lost"])
 
 
@@ -330,7 +324,7 @@ async def test_both_sides_learn_why_a_certificate_is_rejected(
             if alert is not None:
                 with pytest.raises(ssl.SSLError, match=alert):
                     await client.read()
-        await until(lambda: len(port.protocols) == (0 if alert else 2))
+        await eventually(lambda: len(port.protocols) == (0 if alert else 2))
     assert [logged in line for line in caplog.messages] == ([True] if alert else [])
 
 
@@ -340,7 +334,7 @@ async def test_only_reviewed_protocols_are_retired_when_a_certificate_expires(tl
     certificate = AUTHORITY.issue_cert("client", not_after=end)
     async with listening(tls, is_reviewed=lambda each: isinstance(each, Buffered)) as port:
         clients = [await TlsClient(port, each).shake() for each in (certificate, None, certificate)]
-        await until(lambda: len(port.protocols) == 3)
+        await eventually(lambda: len(port.protocols) == 3)
         for protocol in port.protocols[1:]:
             protocol.transport.set_protocol(current := Buffered())
             current.connection_made(protocol.transport)
@@ -360,7 +354,7 @@ async def test_many_connections_are_retired_over_several_iterations(tls, monkeyp
         protocols = port.protocols
         for _ in range(5):
             await TlsClient(port, AUTHORITY.issue_cert("client")).shake()
-        await until(lambda: len(port.protocols) == 5)
+        await eventually(lambda: len(port.protocols) == 5)
         monkeypatch.setattr(client_listener.time, "time", lambda: 1e12)
         counts = {0}
         async with asyncio.timeout(20):
@@ -381,7 +375,7 @@ async def test_waiting_for_the_node_does_not_count_against_a_client(tls):
         assert await receive(port.dial()) == b""  # a later, silent client has timed out
         loop.iterate()
         await client.shake()
-        await until(lambda: loop.ready)
+        await eventually(lambda: loop.ready)
         loop.iterate()
         await port.accepted()
 
@@ -402,9 +396,9 @@ async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
         flooding, leaving = port.dial(), TlsClient(port)
         flooding.send(bytes(100_000))
         await leaving.hello()
-        await until(lambda: len(queued) == 2)
+        await eventually(lambda: len(queued) == 2)
         leaving.sock.close()
-        await until(lambda: port.listener.connections == 1)
+        await eventually(lambda: port.listener.connections == 1)
         (step,) = queued
         assert step.__self__._incoming.pending == RECORD_BYTES
 
@@ -465,7 +459,7 @@ async def test_the_first_bytes_select_the_protocol_even_one_at_a_time(start, is_
             await send(sock, bytes([byte]))
             await asyncio.sleep(0.001)
         protocol = await (http if is_http else grpc).accepted()
-        await until(lambda: protocol.received == start)
+        await eventually(lambda: protocol.received == start)
 
 
 @pytest.mark.parametrize(
@@ -488,7 +482,7 @@ async def test_the_preface_means_grpc_whatever_alpn_selected(tls, offered, with_
         client.encrypt(PREFACE)
         await client.flush()
         protocol = await grpc.accepted()
-        await until(lambda: protocol.received == PREFACE)
+        await eventually(lambda: protocol.received == PREFACE)
 
 
 async def test_without_http_a_request_is_answered_with_the_setting():
@@ -506,6 +500,6 @@ async def test_an_undecided_connection_ends_at_its_deadline_or_with_the_switch(l
     async with listening(connect=switch.connection) as port:
         await send(sock := port.dial(), b"PR")
         if limit_s > 1:
-            await until(lambda: switch._undecided)
+            await eventually(lambda: switch._undecided)
             switch.close()
         assert await receive(sock) == b""

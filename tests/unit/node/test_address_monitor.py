@@ -4,11 +4,10 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from waiting import until
-
 from kvraft.consensus.transport.framing import Address
 from kvraft.node import address_monitor
 from kvraft.node.address_monitor import AddressMonitor
+from tests.harness.waiting import until
 
 ELSEWHERE = "192.0.2.1"
 """An address for documentation (RFC 5737), which no machine has."""

@@ -8,12 +8,12 @@ import time
 from pathlib import Path
 
 import pytest
-from waiting import until
 
 from kvraft.api.access.audit import TEXT_CHARACTERS, Audit, Event
 from kvraft.node import audit_output
 from kvraft.node.audit_output import QUEUED_LINES, AuditOutput
 from kvraft.problems import Code
+from tests.harness.waiting import until
 
 PATIENT_S = 60
 

@@ -3,10 +3,9 @@
 import asyncio
 import os
 
-from waiting import until
-
 from kvraft.config import are_piped, load
 from kvraft.node.config_monitor import ConfigMonitor
+from tests.harness.waiting import until
 
 GOOD = """name = "n1"
 data_dir = "d"

@@ -44,12 +44,9 @@ from kvraft.v1 import access_pb2, access_pb2_grpc
 
 pytestmark = pytest.mark.asyncio
 
-SLOW = pytest.mark.slow
 KV, WHO = "/kvraft.v1.KVService/", "/kvraft.v1.AccessService/WhoAmI"
 OWN = {"key": b"app/k"}
-FRONTENDS = ["in-process", "nghttp2", "http"] + [
-    pytest.param(name, marks=SLOW) for name in ("grpcio", "shared", "pipeline")
-]
+FRONTENDS = ["in-process", "nghttp2", "http", "grpcio", "shared", "pipeline"]
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)
@@ -161,7 +158,7 @@ async def user_of(frontend, address, authority, issued, metadata):
 
 @pytest.mark.parametrize(
     "frontend",
-    ["nghttp2", *(pytest.param(it, marks=SLOW) for it in ("grpcio", "http", "shared", "gateway"))],
+    ["nghttp2", "grpcio", "http", "shared", "gateway"],
 )
 async def test_a_certificate_identifies_its_user_unless_a_token_is_sent(frontend, tmp_path):
     authority = trustme.CA()
@@ -269,10 +266,10 @@ NEW_TOKEN = AddToken("admin", token_digest(token("new").encode()))
     ("mode", "missed", "user"),
     [
         (Mode.ON, [NEW_TOKEN], "new"),
-        pytest.param(Mode.ON, [SetRole("nobody", ALL)], "nobody", marks=SLOW),
-        pytest.param(Mode.ON, [SetAccess(Mode.OFF)], None, marks=SLOW),
-        pytest.param(Mode.OFF, [NEW_TOKEN, SetAccess(Mode.ON)], "new", marks=SLOW),
-        pytest.param(Mode.DRY_RUN, [NEW_TOKEN, SetAccess(Mode.ON)], "new", marks=SLOW),
+        (Mode.ON, [SetRole("nobody", ALL)], "nobody"),
+        (Mode.ON, [SetAccess(Mode.OFF)], None),
+        (Mode.OFF, [NEW_TOKEN, SetAccess(Mode.ON)], "new"),
+        (Mode.DRY_RUN, [NEW_TOKEN, SetAccess(Mode.ON)], "new"),
     ],
     ids=["token", "grant", "off", "on", "on after a dry run"],
 )

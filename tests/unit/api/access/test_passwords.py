@@ -13,6 +13,7 @@ from kvraft.api.common.errors import CallError
 from kvraft.core.access_commands import token_digest
 from kvraft.core.commands import Reason
 from kvraft.node.plain_passwords import PlainPasswords
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -29,7 +30,7 @@ class Bench:
         self.may_hash, self._delays_end = threading.Event(), asyncio.Semaphore(0)
         self.may_hash.set()
         self.holds_delays = False
-        derive, self._sleep = passwords.derive_token, asyncio.sleep
+        derive = passwords.derive_token
 
         def observed(password, salt):
             self.hashes.append((password, salt[: len(CHEAP)], threading.get_ident()))
@@ -51,18 +52,13 @@ class Bench:
         stored = self.stored if name == "ann" else None
         return asyncio.create_task(self.passwords.verify(caller, name, password, stored, wait_s))
 
-    async def until(self, condition):
-        async with asyncio.timeout(PATIENT_S):
-            while not condition():
-                await self._sleep(0.001)
-
     async def start_a_delay(self, caller, name="ann"):
         """Fail until a failure is being delayed, and return that login."""
         for _ in range(passwords.FREE_FAILURES):
             await self.login("guess", caller, name)
         self.holds_delays = True
         delayed = self.login("guess", caller, name)
-        await self.until(lambda: self.delays)
+        await eventually(lambda: self.delays)
         return delayed
 
 
@@ -202,7 +198,7 @@ async def hold_the_hasher(bench):
     bench.may_hash.clear()
     bench.hashes.clear()
     running = bench.login("first", "203.0.113.1:1", "nobody")
-    await bench.until(lambda: bench.hashes)
+    await eventually(lambda: bench.hashes)
     return running
 
 
@@ -212,7 +208,7 @@ async def order_of_hashes(bench, *logins):
     for password, caller in logins:
         tasks.append(bench.login(password, caller))
         await asyncio.sleep(0)
-    await bench.until(lambda: len(bench.passwords._hasher._jobs) == len(logins))
+    await eventually(lambda: len(bench.passwords._hasher._jobs) == len(logins))
     bench.may_hash.set()
     await asyncio.gather(*tasks)
     return [password.decode() for password, *_ in bench.hashes[1:]]
@@ -257,7 +253,7 @@ async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(
     running = await hold_the_hasher(bench)
     abandoned = [bench.login(*each, wait_s=0.01) for each in guesses]
     await asyncio.gather(*abandoned, return_exceptions=True)
-    await bench.until(lambda: len(bench.delays) == len(guesses))
+    await eventually(lambda: len(bench.delays) == len(guesses))
     bench.may_hash.set()
     await running
 
@@ -287,7 +283,7 @@ async def test_a_new_password_overtakes_all_logins(bench):
     running = await hold_the_hasher(bench)
     changing = asyncio.create_task(bench.passwords.hash("new"))
     guesses = [bench.login(*each) for each in guesses_from("10.{}.0.1:1")]
-    await bench.until(lambda: len(bench.passwords._hasher._jobs) > len(guesses))
+    await eventually(lambda: len(bench.passwords._hasher._jobs) > len(guesses))
     bench.may_hash.set()
     await asyncio.gather(running, changing, *guesses)
 

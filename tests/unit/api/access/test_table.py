@@ -52,7 +52,6 @@ ROUTES = {
     ("OPTIONS", "*"): "public",
 }
 ETCD_REFUSALS = ("permission denied", "user name is empty", "invalid auth token")
-SLOW = pytest.mark.slow
 
 
 async def test_every_method_pipeline_call_and_route_has_a_row():
@@ -97,9 +96,9 @@ async def outcomes(closed, frontend, api, mode):
     ("frontend", "api"),
     [
         ("in-process", "kvraft"),
-        pytest.param("pipeline", "kvraft", marks=SLOW),
+        ("pipeline", "kvraft"),
         *(
-            pytest.param(frontend, api, marks=SLOW)
+            (frontend, api)
             for frontend in ("nghttp2", "grpcio", "http", "shared")
             for api in ("kvraft", "others")
         ),
@@ -128,9 +127,9 @@ async def test_each_method_needs_its_right(frontend, api):
 @pytest.mark.parametrize(
     ("frontend", "api"),
     [
-        pytest.param("pipeline", "kvraft", marks=SLOW),
-        pytest.param("in-process", "kvraft", marks=SLOW),
-        pytest.param("nghttp2", "others", marks=SLOW),
+        ("pipeline", "kvraft"),
+        ("in-process", "kvraft"),
+        ("nghttp2", "others"),
     ],
 )
 async def test_a_dry_run_serves_every_call_and_records_those_that_lack_their_right(frontend, api):
@@ -146,7 +145,6 @@ async def test_a_dry_run_serves_every_call_and_records_those_that_lack_their_rig
 
 
 @pytest.mark.parametrize("frontend", ["http", "shared"])
-@SLOW
 async def test_each_http_route_needs_its_right(frontend):
     async with closed_node() as closed:
         await closed.apply(Put(b"app/k", b"v"))

@@ -33,11 +33,10 @@ from kvraft.v1 import cluster_pb2, kv_pb2, lock_pb2, watch_pb2
 
 pytestmark = pytest.mark.asyncio
 
-SLOW = pytest.mark.slow
-OVER_HTTP = [pytest.param("http", marks=SLOW), pytest.param("shared", marks=SLOW)]
-GRPC = ["nghttp2", pytest.param("grpcio", marks=SLOW)]
-UNARY = ["in-process", pytest.param("nghttp2", marks=SLOW), GRPC[1], *OVER_HTTP]
-every_frontend = pytest.mark.parametrize("frontend", [*UNARY, pytest.param("pipeline", marks=SLOW)])
+OVER_HTTP = ["http", "shared"]
+GRPC = ["nghttp2", "grpcio"]
+UNARY = ["in-process", *GRPC, *OVER_HTTP]
+every_frontend = pytest.mark.parametrize("frontend", [*UNARY, "pipeline"])
 unary_frontends = pytest.mark.parametrize("frontend", UNARY)
 etcd_frontends = pytest.mark.parametrize("frontend", [*GRPC, *OVER_HTTP])
 grpc_frontends = pytest.mark.parametrize("frontend", GRPC)

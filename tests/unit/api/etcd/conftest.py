@@ -6,13 +6,13 @@ from typing import NamedTuple
 import grpc.aio
 import pytest
 import pytest_asyncio
-from steady_loop import steady
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.node.in_memory import MemoryNode
+from tests.harness.waiting import use_own_time
 
 
 class Served(NamedTuple):
@@ -35,7 +35,7 @@ def limits():
 
 @pytest_asyncio.fixture
 async def etcd(frontend, limits) -> AsyncIterator[Served]:
-    steady()
+    use_own_time()
     node = MemoryNode()
     services = Services(node, limits=limits, etcd=EtcdServices)
     server = frontend(services, "127.0.0.1:0")

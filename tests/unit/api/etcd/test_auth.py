@@ -7,7 +7,7 @@ from base64 import b64encode
 import grpc.aio
 import pytest
 import pytest_asyncio
-from etcd_calls import apply, failure, until
+from etcd_calls import apply, failure
 from google.protobuf.json_format import MessageToDict, ParseDict
 from http_node import serving
 
@@ -28,6 +28,7 @@ from kvraft.core.commands import As, Outcome, Reason
 from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.outcomes import RequestFailure
+from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
 
@@ -418,7 +419,7 @@ async def test_a_waiter_that_loses_its_right_does_not_get_the_lock(store):
     root, ann, _ = await store.close()
     held = await store.do("lock/lock", root, name=b64("a/door"))
     waiter = asyncio.create_task(store.call("lock/lock", ann, name=b64("a/door")))
-    await until(lambda: len(store.node.watches) == 2)
+    await eventually(lambda: len(store.node.watches) == 2)
 
     await store.do("auth/user/revoke", root, name="ann", role="shop")
     assert (await waiter)[1] == DENIED[1]
@@ -466,7 +467,7 @@ async def test_a_change_is_recorded_although_its_client_has_left(store, lines):
     await asyncio.sleep(0)
     call.cancel()
 
-    await until(lambda: lines)
+    await eventually(lambda: lines)
     assert lines.of("change", "name", "outcome") == [("r", "OK")]
 
 

@@ -15,6 +15,7 @@ from kvraft.core.commands import LeaseKeepAlive
 from kvraft.core.results import LeaseResult
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft.replica.outcomes import Answer
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 PUT, RANGE = kv_pb2.PutRequest(key=b"k", value=b"v"), kv_pb2.RangeRequest(key=b"k")
@@ -24,12 +25,6 @@ HAS_LEADER = [("hasleader", "true")]
 def set_quorum(etcd, *, is_reachable: bool) -> None:
     etcd.node.consensus.quorum_reachable = lambda: is_reachable
     etcd.node.tick()
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def unavailable(pending) -> str:
@@ -65,7 +60,7 @@ async def test_calls_wait_for_the_next_leader(etcd, metadata):
         kv.Range(RANGE, metadata=metadata, timeout=30),
         keep_alive(etcd, metadata=metadata),
     )
-    await until(lambda: len(retries.writes.waiting) + len(retries.others.waiting) == 3)
+    await eventually(lambda: len(retries.writes.waiting) + len(retries.others.waiting) == 3)
     set_quorum(etcd, is_reachable=True)
     await calls
     assert etcd.node.machine.get(b"k").version == 1
@@ -95,9 +90,9 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
     kv, writes = kv_pb2_grpc.KVStub(etcd.channel), etcd.node.retries.writes
     set_quorum(etcd, is_reachable=False)
     put = kv.Put(PUT, timeout=30)
-    await until(lambda: writes.waiting)
+    await eventually(lambda: writes.waiting)
     put.cancel()
-    await until(lambda: not etcd.services.unary_calls.count)
+    await eventually(lambda: not etcd.services.unary_calls.count)
     set_quorum(etcd, is_reachable=True)
     await kv.Put(PUT)
     assert etcd.node.machine.get(b"k").version == 1

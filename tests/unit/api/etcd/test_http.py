@@ -12,6 +12,7 @@ from http_node import close, serving
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.node.in_memory import MemoryNode
 from kvraft.scheduler import Priority
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -53,12 +54,6 @@ async def unread(http, path, body):
 async def chunk(reader):
     size = int(await reader.readline(), 16)
     return (await reader.readexactly(size + 2))[:-2]
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def test_every_method_but_the_range_stream_has_a_path(http):
@@ -158,8 +153,8 @@ async def test_a_stream_that_ends_before_its_first_message_is_chunked_too(http):
 
 async def test_a_watch_ends_when_its_client_leaves(http):
     async with unread(http, "watch", json.dumps({"create_request": KEY})):
-        await until(lambda: len(http.node.watches) == 1)
-    await until(lambda: not http.node.watches)
+        await eventually(lambda: len(http.node.watches) == 1)
+    await eventually(lambda: not http.node.watches)
 
 
 async def test_a_stream_answers_every_request_in_its_body(http):
@@ -221,5 +216,5 @@ async def test_an_unread_response_counts_against_the_budget(http):
         assert budget.used > 8 << 20
         budget.limit = 1 << 20
         budget.enforce()
-        await until(lambda: not budget.used)
+        await eventually(lambda: not budget.used)
     assert budget.evictions >= 1

@@ -304,7 +304,6 @@ def test_an_interrupted_import_is_finished_later(run, source, target, after_writ
     assert run().stdout.startswith("loaded 2 keys, 1 already present; verified 3 keys")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_repeated", [pytest.param(False, marks=pytest.mark.long), True])
 def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch, is_repeated):
     monkeypatch.setattr(copying, "OPERATIONS", 2)
@@ -662,7 +661,6 @@ def test_only_an_open_target_gets_the_administrators_password(
             assert root.auth("UserList").users == ["app", "root"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "flags", "status"), [("n", [], 2), ("y", [], 0), ("n", ["--allow-open"], 0)]
 )

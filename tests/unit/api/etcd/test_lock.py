@@ -3,12 +3,13 @@
 import asyncio
 
 import pytest
-from etcd_calls import apply, failure, until
+from etcd_calls import apply, failure
 from grpc_wire import FRONTENDS
 
 from kvraft.core.commands import LeaseRevoke
 from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut
 from kvraft.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc
+from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -54,11 +55,13 @@ class Queue:
 
     async def waiting(self, count: int) -> None:
         """Wait until so many calls watch their own key and that of their predecessor."""
-        await until(lambda: len(self.etcd.node.watches) == 2 * count)
+        await eventually(lambda: len(self.etcd.node.watches) == 2 * count)
 
     async def settled(self) -> None:
         """Wait until the failed calls have left the queue."""
-        await until(lambda: all(t.get_coro().__name__ != "_leave" for t in asyncio.all_tasks()))
+        await eventually(
+            lambda: all(t.get_coro().__name__ != "_leave" for t in asyncio.all_tasks())
+        )
 
 
 async def test_waiters_get_the_lock_in_order_behind_a_key_of_the_go_client(etcd):
@@ -87,9 +90,9 @@ async def test_a_cancelled_waiter_leaves_without_letting_the_next_one_in(etcd):
     third = queue.lock(12)
     await queue.waiting(2)
     second.cancel()
-    await until(lambda: queue.keys() == [b"q/a", b"q/c"])
+    await eventually(lambda: queue.keys() == [b"q/a", b"q/c"])
     assert (await failure(queue.lock(13, timeout=0.1)))[0] == "DEADLINE_EXCEEDED"
-    await until(lambda: queue.keys() == [b"q/a", b"q/c"])
+    await eventually(lambda: queue.keys() == [b"q/a", b"q/c"])
     assert not third.done()
     await queue.unlock(b"q/a")
     assert (await third).key == b"q/c"
@@ -108,7 +111,7 @@ async def test_a_call_cancelled_during_its_write_removes_only_a_key_that_it_crea
     call = asyncio.create_task(handler.handler(lock_pb2.LockRequest(name=b"q", lease=10), context))
     await asyncio.sleep(0)
     call.cancel()
-    await until(lambda: etcd.node.machine.revision > revision)
+    await eventually(lambda: etcd.node.machine.revision > revision)
     await queue.settled()
     assert queue.keys() == [b"q/a"] * is_held
 
@@ -195,7 +198,7 @@ async def test_only_the_leader_proclaims_and_resigns(etcd):
 async def test_an_observer_sees_each_leader_and_value_but_no_waiter(etcd):
     queue = await Queue.of(etcd)
     observer = queue.elections.Observe(election_pb2.LeaderRequest(name=b"q"))
-    await until(lambda: etcd.node.watches)
+    await eventually(lambda: etcd.node.watches)
     for command, expected in (
         (EtcdPut(b"q/b", b"ann", 11), b"ann"),
         (EtcdPut(b"q/a", b"bob", 10), None),
@@ -212,4 +215,4 @@ async def test_an_observer_sees_each_leader_and_value_but_no_waiter(etcd):
             seen = await observer.read()
             assert (seen.kv.value, seen.header.revision) == (expected, revision)
     observer.cancel()
-    await until(lambda: not etcd.node.watches)
+    await eventually(lambda: not etcd.node.watches)

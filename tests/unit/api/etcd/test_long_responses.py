@@ -9,7 +9,6 @@ import grpc.aio
 import pytest
 import raw_http2 as h2
 from etcd_requests import ALL, failure, then
-from frontend_node import eventually
 from grpc_wire import FRONTENDS, failing
 
 from kvraft.api.common.limits import ServiceLimits, service_limits
@@ -19,6 +18,7 @@ from kvraft.core.commands import Entry, Put
 from kvraft.core.etcd_commands import EtcdDelete
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from kvraft.etcd.kv_pb2_grpc import KVStub
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import grpc
 import pytest
-from etcd_calls import apply, failure, until
+from etcd_calls import apply, failure
 from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
@@ -14,6 +14,7 @@ from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.etcd import mvcc_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvraft.replica.watches import Kind
+from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -162,7 +163,7 @@ async def test_a_full_node_fails_the_stream_so_that_its_client_tries_another_nod
         "UNAVAILABLE",
         "etcdserver: too many requests",
     )
-    await until(lambda: len(etcd.node.watches) == 1)
+    await eventually(lambda: len(etcd.node.watches) == 1)
     await put(etcd, b"a")
     assert keys_of(await served.settle()) == [b"a"]
 
@@ -179,7 +180,7 @@ async def test_cancelling_a_watch_or_its_stream_frees_it(etcd):
     await put(etcd, b"a")
     assert [each.watch_id for each in await stream.settle()] == [1, -1]
     stream.call.cancel()
-    await until(lambda: not etcd.node.watches)
+    await eventually(lambda: not etcd.node.watches)
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)
@@ -347,7 +348,7 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_misses_nothin
         for _ in range(100):
             await put(etcd, b"a", value=bytes(100_000))
         assert etcd.node.watches.fell_behind
-        await until(lambda: etcd.services.buffers.used)
+        await eventually(lambda: etcd.services.buffers.used)
         assert etcd.services.buffers.used < 1 << 20
         events = events_of(await stream.settle())
     assert [each.kv.mod_revision for each in events] == list(range(2, 102))
@@ -361,7 +362,7 @@ async def test_unsent_fragments_count_against_the_memory_budget(etcd):
         for stream in streams:
             await stream.create(**ALL, fragment=True)
         await put(etcd, *(b"%d" % n for n in range(12)), value=bytes(100_000))
-        await until(lambda: len(etcd.node.watches) < 5)
+        await eventually(lambda: len(etcd.node.watches) < 5)
 
         async def read_revision(stream: Stream) -> str:
             try:
@@ -374,7 +375,7 @@ async def test_unsent_fragments_count_against_the_memory_budget(etcd):
         ends = set(await asyncio.gather(*map(read_revision, streams)))
     assert ends != {"OK"}
     assert ends <= {"OK", "UNAVAILABLE", "INTERNAL"}  # the codes after which clients resume
-    await until(lambda: not etcd.services.buffers.used and not etcd.node.watches)
+    await eventually(lambda: not etcd.services.buffers.used and not etcd.node.watches)
 
 
 async def test_only_a_stream_that_requires_a_leader_ends_without_one(etcd):

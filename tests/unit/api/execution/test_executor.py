@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 
 import pytest
-from frontend_node import eventually
 from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError, invalid
@@ -15,6 +14,7 @@ from kvraft.api.execution.long_responses import LARGE_BYTES, PATIENCE, EncodedRe
 from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 

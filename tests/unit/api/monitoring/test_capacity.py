@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 from closed_node import bearer, closed_node
-from etcd_calls import until
 from raw_http2 import RawClient, headers
 
 from kvraft.api.common.limits import ServiceLimits
@@ -13,6 +12,7 @@ from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft.core.access_commands import AddUser, SetRole
 from kvraft.core.commands import LeaseGrant, Limit, SetLimits
 from kvraft.core.limits import ROLES, USERS
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -71,11 +71,11 @@ async def test_the_streams_of_users_and_of_strangers_count_separately(user, warn
     async with closed_node(limits=ServiceLimits(calls=10, stranger_calls=10)) as node:
         client = await RawClient.connect(await node.address("nghttp2"))
         client.send(*(headers(n, "KVService/Pipeline", **bearer(user)) for n in range(1, 18, 2)))
-        await until(lambda: len(node.services.pipelines.open) == 9)
+        await eventually(lambda: len(node.services.pipelines.open) == 9)
 
         assert warnings(node) == [warning]
         client.abort()
-        await until(lambda: not warnings(node))
+        await eventually(lambda: not warnings(node))
 
 
 async def test_the_manual_lists_every_resource_with_its_scope():

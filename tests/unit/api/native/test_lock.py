@@ -1,7 +1,7 @@
 """LockService over the wire: streams of acquisitions, releases and fences."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 
 import grpc.aio
 import pytest
@@ -12,6 +12,7 @@ from scripted_node import ScriptedNode
 from kvraft.core.commands import Acquire, Confirm, LeaseGrant, LockMode, Outcome, Reason, Release
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2, lock_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -42,12 +43,6 @@ class Stream:
         except grpc.aio.AioRpcError as error:
             return failure_of(error)
         raise AssertionError("it ended without an error")
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 def hold(wire: Wire, name: bytes = b"l", key: bytes = b"holder") -> None:
@@ -119,8 +114,8 @@ async def test_a_cancelled_stream_leaves_no_waiter(wire: Wire) -> None:
     stream = Stream(wire)
     await stream.next()
     stream.call.cancel()
-    await until(lambda: not len(wire.node.locks))
-    await until(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 1)
+    await eventually(lambda: not len(wire.node.locks))
+    await eventually(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 1)
     released = [command for command, _ in wire.node.submitted if isinstance(command, Release)]
     assert released == [Release(key=b"a", end_lease=True, unless_confirmed=True)]
 
@@ -131,11 +126,11 @@ async def test_a_stream_cancelled_before_its_answer_leaves_no_waiter(wire: Wire)
     await wire.node.until_held(1)
     stream.call.cancel()
     (waiter,) = wire.node.locks._waiters
-    await until(lambda: waiter.is_closed)
+    await eventually(lambda: waiter.is_closed)
     wire.node.hold = False
     wire.node.release()
     assert wire.node.machine.place_count == 1
-    await until(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 0)
+    await eventually(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 0)
 
 
 async def test_a_grant_that_was_sent_is_kept(wire: Wire) -> None:

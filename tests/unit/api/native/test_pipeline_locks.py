@@ -11,6 +11,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason, Release
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -38,13 +39,6 @@ def standing(reply: kv_pb2.PipelineReply) -> tuple[str | None, bool]:
 def reason(reply: kv_pb2.PipelineReply) -> str:
     (packed,) = reply.error.details
     return error_pb2.ErrorInfo.FromString(packed.value).reason
-
-
-async def until_left(node: ScriptedNode, places: int) -> None:
-    """Return when so many are followed on the node."""
-    async with asyncio.timeout(10.0):
-        while len(node.locks) != places:
-            await asyncio.sleep(0.005)
 
 
 async def test_a_place_is_followed_until_it_is_granted(pipe: Pipe, node: ScriptedNode) -> None:
@@ -97,7 +91,7 @@ async def test_a_broken_stream_removes_its_waiters(wire: Wire, node: ScriptedNod
     now = node.now()
     node.clock = lambda: now
     pipe.call.cancel()
-    await until_left(node, 0)
+    await eventually(lambda: len(node.locks) == 0)
     for _ in range(50):  # until the grace period for a reconnection is over
         now += 0.1
         node.tick()

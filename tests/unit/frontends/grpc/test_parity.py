@@ -30,7 +30,7 @@ from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.status import too_large_unpacked
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+pytestmark = pytest.mark.asyncio
 
 HEALTH = "/grpc.health.v1.Health"
 REFLECTION = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"

@@ -13,7 +13,6 @@ import pytest
 from grpc_wire import Wire, failing
 from named_node import NamedNodes
 from pipeline_stream import Pipe, put
-from released import environment_of
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.frontends.grpc.nghttp2 import pending_error
@@ -21,6 +20,7 @@ from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient
 from kvraft_client._backends.aio import Connection, PipelineStream
+from tests.harness.releases import environment_of
 
 pytestmark = pytest.mark.asyncio
 
@@ -141,7 +141,6 @@ class TestTheDefaultServer:
         await asyncio.wait_for(call.code(), 10.0)
         assert wire.node.submitted == []
 
-    @pytest.mark.slow
     @pytest.mark.parametrize("cluster", ["", "shop"])
     async def test_the_released_client_sees_every_refusal(
         self, wire: Wire, tmp_path: Path, cluster: str
@@ -153,7 +152,7 @@ class TestTheDefaultServer:
         done = await asyncio.to_thread(
             subprocess.run,
             [sys.executable, "-c", RELEASED_CLIENT, wire.server.address, cluster],
-            env=environment_of(tmp_path, "0.3"),
+            env=environment_of("0.3"),
             cwd=tmp_path,
             capture_output=True,
             text=True,

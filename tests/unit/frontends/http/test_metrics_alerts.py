@@ -401,7 +401,6 @@ def test_every_alert_has_a_test() -> None:
     assert set(map(alert_of, CASES)) == rules().keys()
 
 
-@pytest.mark.slow
 def test_nothing_fires_where_all_is_well(tmp_path: Path) -> None:
     for number, series in enumerate(QUIET.values()):
         looks = [
@@ -420,7 +419,6 @@ def test_nothing_fires_where_all_is_well(tmp_path: Path) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-@pytest.mark.slow
 def test_each_alert_fires_when_it_should(tmp_path: Path) -> None:
     files = {case: tmp_path / f"{case}.yml" for case in CASES}
     for case, file in files.items():

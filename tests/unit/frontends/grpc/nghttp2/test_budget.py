@@ -8,13 +8,14 @@ from contextlib import contextmanager
 
 import pytest
 import raw_http2 as h2
-from frontend_node import MEGABYTE, eventually, serving
+from frontend_node import MEGABYTE, serving
 
 from kvraft.api.common.buffers import SMALL_BYTES, BufferBudget
 from kvraft.core.commands import Put
 from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import AsyncClient
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -49,7 +50,6 @@ def allocations():
 # -- Back-pressure
 
 
-@pytest.mark.slow
 async def test_500_unread_responses_of_a_megabyte_all_arrive_later(tls):
     count = 50 if tls else 500
     async with serving(tls, buffer_bytes=BUDGET) as served:
@@ -253,7 +253,6 @@ HOARDS = {
 
 
 @pytest.mark.parametrize(("frames", "count"), HOARDS.values(), ids=HOARDS)
-@pytest.mark.slow
 async def test_no_memory_escapes_the_budget(frames, count):
     async with serving(buffer_bytes=3 << 19) as served:
         served.put(b"k", bytes(1 << 20))

@@ -2,10 +2,11 @@
 
 import pytest
 import raw_http2 as h2
-from frontend_node import eventually, serving
+from frontend_node import serving
 
 from kvraft.frontends.grpc.nghttp2 import engine
 from kvraft.v1 import kv_pb2, watch_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 

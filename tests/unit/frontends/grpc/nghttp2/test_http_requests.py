@@ -5,12 +5,13 @@ import json
 import pytest
 import raw_http2 as h2
 from closed_node import bearer, closed_node
-from frontend_node import MEGABYTE, eventually, serving
+from frontend_node import MEGABYTE, serving
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 NO_QUORUM = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority")

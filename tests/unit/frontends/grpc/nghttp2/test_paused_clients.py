@@ -6,13 +6,14 @@ import socket
 import pytest
 import raw_http2 as h2
 from closed_node import closed_node
-from frontend_node import MEGABYTE, eventually, serving
+from frontend_node import MEGABYTE, serving
 
 from kvraft.core.access_commands import Mode
 from kvraft.core.commands import Put
 from kvraft.etcd import kv_pb2, watch_pb2
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import kv_pb2 as own_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,7 +8,6 @@ from functools import partial
 import pytest
 import raw_http2
 from closed_node import PIPELINE, RECOVERY_TOKEN, bearer, closed_node, token
-from etcd_calls import until
 from raw_http2 import RawClient, data, message
 
 from kvraft.api.access.audit import Audit
@@ -17,6 +16,7 @@ from kvraft.api.execution import strangers as module
 from kvraft.core.access_commands import AddToken, ChangeUser, Mode, SetAccess, token_digest
 from kvraft.replica.credentials import ABSENT, Credential
 from kvraft.v1 import kv_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -113,7 +113,7 @@ async def test_the_oldest_calls_of_strangers_give_way_on_a_connection_with_users
         for count, stream in enumerate(ids(3 * ROOM, 3), 1):
             proxy.send(HELD[kind](stream))
             calls = node.strangers.calls
-            await until(lambda count=count, calls=calls: calls.used + calls.evictions == count)
+            await eventually(lambda count=count, calls=calls: calls.used + calls.evictions == count)
         evicted = [await proxy.reply(stream) for stream in ids(2 * ROOM, 3)]
 
         status = UNAVAILABLE if kind.startswith("etcd") else EXHAUSTED  # etcd's clients resume
@@ -146,7 +146,7 @@ async def test_nobody_is_a_stranger_until_access_control_is_on(mode):
         assert not any(each.used or each.evictions for each in node.strangers.allowances.values())
 
         await node.apply(SetAccess(Mode.ON))
-        await until(lambda: node.strangers.calls.evictions == ROOM - 2)
+        await eventually(lambda: node.strangers.calls.evictions == ROOM - 2)
 
 
 @pytest.mark.parametrize("frontend", ["nghttp2", "grpcio"])
@@ -157,7 +157,7 @@ async def test_the_streams_of_a_disabled_user_become_those_of_a_stranger(fronten
             await open_pipeline(client, stream, USER)
         await open_pipeline(client, 101, {"token": RECOVERY_TOKEN})
         await node.apply(ChangeUser("editor", enabled=False))
-        await until(lambda: node.strangers.calls.evictions == 3)
+        await eventually(lambda: node.strangers.calls.evictions == 3)
 
         await use_pipeline(client, 101)
         assert node.strangers.calls.used == 2
@@ -231,7 +231,7 @@ async def test_a_full_listener_evicts_strangers_and_keeps_users(frontend, name):
         assert await user_is_served()
         for _ in range(3 * ROOM):
             await node.dial(frontend)
-        await until(lambda: evictions(node, f"{name}_connections") == 2 * ROOM + 1)
+        await eventually(lambda: evictions(node, f"{name}_connections") == 2 * ROOM + 1)
 
         assert await user_is_served()
         assert (await (await node.web(frontend)).ask("GET", "/livez")).status == 200
@@ -244,7 +244,7 @@ async def test_a_listener_that_is_full_of_users_refuses_until_their_credential_e
             assert await user_read(await node.connect(), 1) == OK
         await (await node.connect()).closed()
         await node.apply(ChangeUser("editor", enabled=False))
-        await until(lambda: node.strangers.allowances["client_connections"].used == ROOM)
+        await eventually(lambda: node.strangers.allowances["client_connections"].used == ROOM)
 
         client = await node.connect()
         client.send(call(1, "KVService/Get", GET, **bearer("reader")))
@@ -274,7 +274,7 @@ async def test_the_address_that_holds_the_most_gives_way_and_is_audited():
         for port, host in enumerate(["192.0.2.1"] * 2 + ["192.0.2.2"] * 100):
             node.strangers.call(f"{host}:{port}", ABSENT, lambda port=port: evicted.append(port))
         node.strangers.call("192.0.2.2:1", Credential.of_token(token("editor").encode()), None)
-        await until(lambda: lines)
+        await eventually(lambda: lines)
 
     assert evicted == list(range(2, 96))
     assert lines == [("refusal", "192.0.2.2", 94, True)]
