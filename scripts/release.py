@@ -66,9 +66,7 @@ def parts_of(commit: str) -> dict[str, Part]:
             for path in sorted((ROOT / CONTAINERS).glob("test_*.py"))
         },
         "calls": _pytest("chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
-        "fuzz": _pytest(
-            "tests/unit/frontends/grpc/nghttp2/test_fuzz.py", KVRAFT_FUZZ_SECONDS="1800"
-        ),
+        "fuzz": _pytest("tests/exhaustive/frontends/test_fuzz.py", KVRAFT_FUZZ_SECONDS="1800"),
         "seeds-default": _campaign(commit),
         "seeds-liveness": _campaign(commit, "--liveness"),
         **{f"seeds-{name}": _campaign(commit, f"--workload={name}") for name in WORKLOAD_NAMES},

@@ -12,8 +12,8 @@ installed=$(pyenv versions --bare 2>/dev/null | paste -s -d : -)
 # and the frameworks. Pickles, fingerprints and stored logs depend on the version of Python.
 selection="
 tests/unit/client/test_client_contract.py
-tests/unit/client/test_client_forks.py
-tests/unit/client/test_client_late_loop.py
+tests/integration/client/test_client_forks.py
+tests/exhaustive/client/test_client_late_loop.py
 tests/unit/client/test_client_network.py
 tests/unit/client/test_client_pickles.py
 tests/unit/client/test_client_pipeline.py
@@ -52,7 +52,7 @@ check() {  # arguments: the Python command, a label for the dependency versions,
 log=build/versions/log.txt  # written by the first Python; replaying it must give the same states on the others
 mkdir -p build/versions
 : >"$log"
-generated_code=tests/test_protos.py::test_the_generated_code_runs_without_a_warning
+generated_code=tests/integration/tooling/test_protos.py::test_the_generated_code_runs_without_a_warning
 
 first=
 for name in python3.11 python3.12 python3.13 python3.14; do

@@ -3,6 +3,7 @@
 import re
 from bisect import bisect_left
 from dataclasses import fields
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -155,6 +156,7 @@ def test_the_page_on_guards_names_all_switches_and_tests_that_exist() -> None:
     assert shown - switches - tests == set()
 
 
+@cache
 def anchors_of(page: Path) -> set[str]:
     text = page.read_text()
     headings = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)

@@ -1,88 +1,38 @@
-"""Who may import whom (ARCHITECTURE, "Layout"); the contracts stand in pyproject.toml."""
+"""The modules that the pure layers may import.
 
-import ast
-import subprocess
-import sys
+The import contracts in pyproject.toml forbid named modules, but cannot express an allowlist.
+"""
+
 from pathlib import Path
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 CORE_MAY_IMPORT = {  # pure: what they return depends on the arguments alone
     "array", "bisect", "collections", "dataclasses", "enum", "functools", "hashlib", "heapq",
     "itertools", "json", "math", "operator", "re", "sortedcontainers", "struct", "typing", "zlib",
-    "contextlib",
+    "contextlib", "kvraft.core",
 }  # fmt: skip
-DOORS = {"time", "random", "os", "socket", "asyncio", "threading", "logging", "secrets", "uuid"}
+REPLICA_MAY_IMPORT = CORE_MAY_IMPORT | {
+    "weakref", "kvraft.replica", "kvraft.consensus.interface", "kvraft.formats.printable",
+    "kvraft.problems", "kvraft.scheduler", "kvraft.window",
+}  # fmt: skip
 
 
-def imported(path: Path) -> set[str]:
-    found = set()
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.Import):
-            found |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            found.add(node.module)
-    return found
+@pytest.mark.parametrize(
+    ("layer", "allowed"), [("core", CORE_MAY_IMPORT), ("replica", REPLICA_MAY_IMPORT)]
+)
+def test_a_pure_layer_imports_only_allowed_modules(layer: str, allowed: set[str]) -> None:
+    graph = grimp.build_graph("kvraft", include_external_packages=True, cache_dir=None)
+    modules = {f"kvraft.{layer}", *graph.find_descendants(f"kvraft.{layer}")}
+    imports = [(it, name) for it in modules for name in graph.find_modules_directly_imported_by(it)]
+    prefixes = tuple(f"{name}." for name in allowed)
 
-
-def foreign(path: Path, allowed: set[str], own: tuple[str, ...]) -> set[str]:
-    return {
-        name
-        for name in imported(path)
-        if name.split(".")[0] not in allowed and not name.startswith(own)
-    }
-
-
-CORE = sorted((ROOT / "kvraft/core").glob("*.py"))
-REPLICA = sorted((ROOT / "kvraft/replica").glob("*.py"))
-
-
-@pytest.mark.parametrize("path", CORE, ids=[path.stem for path in CORE])
-def test_core_is_pure(path: Path) -> None:
-    assert foreign(path, CORE_MAY_IMPORT, ("kvraft.core",)) == set()
-
-
-@pytest.mark.parametrize("path", REPLICA, ids=[path.stem for path in REPLICA])
-def test_replica_imports_nothing_that_does_io(path: Path) -> None:
-    own = (
-        "kvraft.core",
-        "kvraft.replica",
-        "kvraft.consensus.interface",
-        "kvraft.formats.printable",
-        "kvraft.problems",
-        "kvraft.scheduler",
-        "kvraft.window",
-    )
-
-    assert foreign(path, CORE_MAY_IMPORT | {"weakref"}, own) == set()
-
-
-def test_an_import_that_does_io_is_detected_in_core(tmp_path: Path) -> None:
-    bad = tmp_path / "bad.py"
-    for door in sorted(DOORS):
-        bad.write_text(f"import {door}\n")
-        assert foreign(bad, CORE_MAY_IMPORT, ("kvraft.core",)) == {door}
+    assert imports
+    assert [(it, name) for it, name in imports if not f"{name}.".startswith(prefixes)] == []
 
 
 def test_the_package_itself_is_empty() -> None:
     """So that importing the client's stubs imports no server code."""
     assert (ROOT / "kvraft/__init__.py").read_text() == ""
-
-
-def test_the_client_loads_no_server_code() -> None:
-    code = "import sys, kvraft_client; print('\\n'.join(sys.modules))"
-    loaded = subprocess.run(
-        [sys.executable, "-c", code], check=True, capture_output=True, text=True
-    ).stdout.split()
-    server = (
-        "kvraft.core",
-        "kvraft.consensus",
-        "kvraft.api",
-        "kvraft.frontends",
-        "kvraft.storage",
-        "pysyncobj",
-    )
-
-    assert [name for name in loaded if name.startswith(server)] == []
-    assert [name for name in ("typer", "rich", "sortedcontainers") if name in loaded] == []

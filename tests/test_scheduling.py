@@ -31,8 +31,8 @@ def evasions(source: str) -> set[str]:
     found = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Call):
-            name = ast.unparse(node.func).rpartition(".")[2]
-            is_zero = [ast.unparse(each) for each in node.args[:1]] in (["0"], ["0.0"])
+            name = getattr(node.func, "attr", None) or getattr(node.func, "id", None)
+            is_zero = [getattr(each, "value", None) for each in node.args[:1]] == [0]
             if name in ("call_soon", "to_thread", "run_in_executor"):
                 found.add(name)
             elif name in ("sleep", "call_later") and is_zero:

@@ -1,16 +1,11 @@
 """Random numbers are the same in every Python version, and come from one source."""
 
 import ast
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-import kvraft
 import kvraft_chaos.simulation
-import kvraft_client
 from kvraft_chaos.simulation.chance import Chance
 
 MODULES = sorted(Path(kvraft_chaos.simulation.__path__[0]).rglob("*.py"))
@@ -19,15 +14,6 @@ ALLOWED = {
     ("chance.py", "random.Random"),
     ("workload_clients.py", "random.Random"),  # scripts are written for it, on real clusters too
 }
-ROOTS = [str(Path(each.__path__[0]).parent) for each in (kvraft, kvraft_chaos, kvraft_client)]
-OTHER_PYTHON = os.environ.get("KVRAFT_OTHER_PYTHON", "")
-"""An interpreter of another minor version that has the dependencies."""
-PROGRAM = """
-from kvraft_chaos.simulation.runs import run_seed
-for seed in (1, 2, 3):
-    run = run_seed(seed)
-    print(seed, run.trace, run.operations, run.messages, run.log)
-"""
 
 
 def drawn():
@@ -121,18 +107,3 @@ def test_chance_uses_only_the_random_method_of_the_generator():
     ]
     used = [node for node in ast.walk(tree) if getattr(node, "value", None) in made]
     assert [node.attr for node in used] == ["random"]
-
-
-@pytest.mark.skipif(not OTHER_PYTHON, reason="KVRAFT_OTHER_PYTHON names no second interpreter")
-def test_another_minor_version_of_python_gives_the_same_runs():
-    mine, other = (
-        subprocess.run(
-            [python, "-c", PROGRAM],
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(ROOTS)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
-        for python in (sys.executable, OTHER_PYTHON)
-    )
-    assert mine == other

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
-from kvraft_chaos.simulation.runs import Verdict, found_by_schedule, try_mutant
+from kvraft_chaos.simulation.runs import found_by_schedule
 
 
 def test_every_guard_is_turned_off_by_a_mutant():
@@ -72,22 +72,3 @@ def test_a_patch_is_undone_where_an_exception_ends_it():
 def test_two_mutants_of_one_name_are_refused():
     with pytest.raises(AssertionError):
         registry.register(next(iter(MUTANTS.values())))
-
-
-def test_a_verdict_names_what_detected_the_mutant():
-    verdict = try_mutant("hold_acks_for_disk", range(1, 3))
-    assert verdict.caught
-    assert verdict.seeds == 1
-    assert verdict.by == (
-        "schedule power_loss_keeps_acknowledged_entries: quorum-retention; seed 1: quorum-retention"
-    )
-
-
-def test_a_harmless_change_is_not_caught(monkeypatch):
-    schedule = "power_loss_keeps_acknowledged_entries"
-    harmless = registry.Mutant("harmless", "Nothing.", schedule=schedule, finding="lost")
-    monkeypatch.setitem(MUTANTS, "harmless", harmless)
-    verdict = try_mutant("harmless", range(3, 4))
-    assert verdict == Verdict("harmless", "Nothing.", "", "", 0, None, "")
-    assert not verdict.caught
-    assert verdict.by == "nothing"

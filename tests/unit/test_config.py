@@ -1,9 +1,7 @@
 """Settings: where they come from, and what each bad one is told."""
 
 import json
-import os
 from base64 import b64encode
-from tempfile import gettempdir
 
 import pytest
 import trustme
@@ -14,7 +12,6 @@ from kvraft.core.limits import RequestLimits
 
 PEERS = "n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400"
 GOOD = ["--name", "n1", "--data-dir", "d", "--peers", PEERS]
-PATH_FLAGS = [each.flag for each in SETTINGS.values() if each.type.name in ("file", "directory")]
 
 
 def test_defaults():
@@ -224,23 +221,6 @@ def test_variables_of_clients_are_reported_by_a_node_without_tls(tmp_path):
     assert not [*unused_tls(given, load([*GOOD, *files], given))]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
-def test_a_path_that_the_user_may_not_enter_is_named(tmp_path, monkeypatch):
-    """As the manual says, a restore is run by hand, as the node's user: root's folder is closed."""
-    closed = tmp_path / "root"
-    closed.mkdir(mode=0o700)
-    (closed / "file").touch()
-    open_to_all(tmp_path)
-    monkeypatch.chdir(tmp_path)  # the checkout may be closed to others
-    os.seteuid(12345)
-    try:
-        for flag in PATH_FLAGS:
-            with pytest.raises(ConfigError, match=f"{flag}: .* 12345, who cannot access {closed}:"):
-                load([*GOOD, flag, str(closed / "file")], {})
-    finally:
-        os.seteuid(0)
-
-
 def test_a_relative_path_in_a_folder_that_is_gone_is_named(tmp_path, monkeypatch):
     gone = tmp_path / "gone"
     gone.mkdir()
@@ -258,13 +238,6 @@ def test_an_error_is_one_line(tmp_path):
             {},
         )
     assert str(refused.value).isprintable()
-
-
-def open_to_all(folder):
-    """Let every user reach a folder of pytest, whose own are closed."""
-    for each in (folder, *folder.parents):
-        if each.stat().st_uid == os.getuid() and str(each).startswith(gettempdir()):
-            each.chmod(each.stat().st_mode | 0o055)
 
 
 def test_a_folder_may_have_any_name_once_it_is_there(tmp_path, monkeypatch):

@@ -1,9 +1,6 @@
 """get, put, delete, cas, list: output, JSON, exit status."""
 
 import json
-import shlex
-import subprocess
-import sys
 
 import grpc
 import pytest
@@ -99,17 +96,6 @@ def test_a_long_value_is_not_printed_after_a_put(kvraft):
     shown = kvraft("put", "k", "-", stdin="x" * 100_000).stdout
     assert "... (100000 bytes)" in shown
     assert len(shown.splitlines()) == len(kvraft("put", "k", "v").stdout.splitlines())
-
-
-def test_rows_appear_while_others_are_on_their_way(begin, node):
-    """And with the last page, which never comes, nothing that arrived is lost."""
-    for number in range(300):
-        write(node, b"%03d" % number, b"v")
-    node.store.page = 200
-    node.script["List"] = [None, node.hang]
-    process = begin("list", "--timeout", "60")
-    seen = [process.stdout.readline() for _ in range(190)]
-    assert seen[3].split()[:2] == ["000", "v"]
 
 
 @pytest.mark.parametrize(
@@ -256,13 +242,6 @@ def test_standard_input_is_read_up_to_what_a_request_can_have(kvraft, node):
     assert told.exit_code == 1
     assert "standard input exceeds the request size limit of 4194304 bytes" in told.stderr
     assert node.store.entries == {}
-
-
-def test_a_closed_standard_input_is_no_empty_value(node):
-    words = f"{shlex.quote(sys.executable)} -m kvraft put k - --endpoints {node.endpoint} <&-"
-    run = subprocess.run(["sh", "-c", words], capture_output=True, text=True, check=False)
-    assert (run.returncode, node.store.entries) == (1, {})
-    assert "reads the value from standard input, which is closed" in run.stderr
 
 
 def test_a_prefix_is_given_in_one_way_everywhere(kvraft):

@@ -1,9 +1,7 @@
 """Exit status 3, and `outcome`, which settles what it was."""
 
 import json
-import os
 import shlex
-import subprocess
 
 import grpc
 import pytest
@@ -67,19 +65,6 @@ def test_the_question_goes_to_the_cluster_that_was_written_to(kvraft, node):
 
     assert by_option[3:] == where
     assert by_variable[3:] == ["--endpoints", node.endpoint]  # it may be gone with the command
-
-
-@pytest.mark.usefixtures("few_tries")
-@pytest.mark.parametrize("key", [b"a  b", b"a\nb", b"\xff'"])
-def test_the_printed_command_quotes_any_key_correctly(kvraft, node, key):
-    given = os.fsdecode(key)
-    node.script["Put"] = [LOST] * 200
-    result = kvraft("put", "k", "v", "--idempotency-key", given)
-    told = result.stderr.partition("--idempotency-key ")[2].partition(" --endpoints")[0]
-    said = subprocess.run(["bash", "-c", f"printf %s {told}"], capture_output=True, check=True)
-
-    assert said.stdout == key
-    assert kvraft("outcome", "--idempotency-key", given).stdout.startswith("never applied")
 
 
 def test_an_identity_that_the_store_does_not_know_is_invalidated(kvraft, node):

@@ -1,8 +1,5 @@
 """Conditions, actions and operations: what they are on the wire, and what is refused here."""
 
-import subprocess
-import sys
-
 import pytest
 
 from kvraft.v1 import kv_pb2
@@ -160,20 +157,6 @@ def test_eight_levels_of_nesting_are_accepted():
 def test_an_action_on_the_wire(action, wire):
     assert action_protos([action]) == [kv_pb2.Action(**wire)]
     assert action_protos([action])[0].WhichOneof("kind") == next(iter(wire))
-
-
-def test_text_needs_its_parser_and_the_message_says_how_to_get_it():
-    code = (
-        "import sys; sys.modules['lark'] = None; import kvraft_client.requests as e\n"
-        "for make in (lambda: e.condition_proto('exists', b'k'), lambda: e.action_protos(['x'])):\n"
-        "    try: make()\n"
-        "    except ValueError as error: print(error)\n"
-    )
-    result = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, check=True
-    )
-
-    assert result.stdout.count("pip install 'kvraft[text]'") == 2
 
 
 def test_text_is_accepted_wherever_a_condition_or_action_is(store, connect):

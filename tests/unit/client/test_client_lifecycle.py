@@ -1,8 +1,6 @@
 """Threads, closing, cancelling, TLS, and what importing the client pulls in."""
 
 import asyncio
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -173,21 +171,6 @@ def test_tls_options_are_checked(connect, tmp_path):
         connect("a:1", timeout=0)
     with pytest.raises(InvalidRequest, match="timeout must be"):
         connect("a:1", timeout=float("inf"))
-
-
-def test_importing_the_client_needs_nothing_but_grpc_and_protobuf():
-    code = (
-        "import sys, kvraft_client\n"
-        "roots = {name.partition('.')[0] for name in sys.modules}\n"
-        "kvraft = {name for name in sys.modules if name.startswith('kvraft.')}\n"
-        "print(sorted(roots & {'typer', 'rich', 'pysyncobj', 'sortedcontainers', 'kvraft_chaos'}),"
-        " sorted(kvraft - {name for name in kvraft if name.startswith('kvraft.v1')}))"
-    )
-    result = subprocess.run(
-        [sys.executable, "-W", "error", "-c", code], capture_output=True, text=True, check=True
-    )
-
-    assert result.stdout.strip() == "[] []"
 
 
 def test_successive_event_loops_leave_no_log_messages(start, caplog):

@@ -1,8 +1,6 @@
 """A store in the test's own process, and what a test can do to a program."""
 
 import asyncio
-import subprocess
-import sys
 import time
 
 import pytest
@@ -148,30 +146,6 @@ def test_a_store_that_was_closed_or_is_of_another_process_is_named():
             use()
 
 
-FORKS = """
-import os
-from kvraft_client import Client, InvalidRequest
-from kvraft_client.testing import MemoryStore
-
-with MemoryStore() as store:
-    if not os.fork():
-        for use in (lambda: Client(store.endpoints), lambda: store.advance(1)):
-            try:
-                use()
-            except InvalidRequest as refused:
-                print("use the fixture kvraft_cluster" in str(refused), flush=True)
-        os._exit(0)
-    os.wait()
-"""
-
-
-def test_a_forked_process_is_told_that_the_store_is_not_its_own():
-    done = subprocess.run(
-        [sys.executable, "-c", FORKS], capture_output=True, text=True, timeout=30, check=True
-    )
-    assert done.stdout == "True\nTrue\n"
-
-
 def test_a_store_that_no_test_has_asked_for_says_what_it_is(caplog):
     with Client("memory:") as kv:
         kv.put("k", "v")
@@ -179,20 +153,6 @@ def test_a_store_that_no_test_has_asked_for_says_what_it_is(caplog):
     with Client("memory:") as kv:
         assert kv.get("k").value == b"v"
     MemoryStore.at("memory:").close()
-
-
-@pytest.mark.parametrize(
-    "use",
-    [
-        "from kvraft_client import Client; Client('memory:')",
-        "from kvraft_client import testing as t; t.MemoryStore",
-    ],
-)
-def test_where_only_the_client_is_installed_it_says_what_is_missing(use):
-    code = f"import sys; sys.modules['sortedcontainers'] = None; {use}"
-    run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    last = run.stderr.splitlines()[-1]
-    assert last.endswith("MemoryStore needs sortedcontainers: pip install 'kvraft[server]'")
 
 
 def test_tasks_and_threads_share_a_store(store):

@@ -1,27 +1,15 @@
 """The driver: its clock, and how a process replaces itself."""
 
 import asyncio
-import subprocess
-import sys
 import time
 from unittest.mock import Mock, patch
 
 import pytest
 
 from kvraft.consensus.transport.framing import Outbox
-from kvraft.node.driver import GOES_ON, Driver
+from kvraft.node.driver import Driver
 from kvraft.node.event_loop import ends_the_node
 from kvraft.scheduler import Priority
-
-STARTS_AGAIN = f"""
-import os, sys
-from unittest.mock import Mock
-from kvraft.node.driver import Driver
-
-print(os.getpid(), sys.argv[1:], os.environ.pop("{GOES_ON}", "begins"), flush=True)
-Driver.start_again(Mock())
-"""
-"""Says who it is, and starts again, for ever."""
 
 
 def driver_on(loop):
@@ -93,13 +81,3 @@ def test_an_exception_in_a_frontends_step_does_not_stop_the_node():
         then(*arguments)
 
     assert not ends_the_node(caught.value)
-
-
-def test_a_process_that_replaces_itself_keeps_its_id_and_arguments():
-    command = [sys.executable, "-c", STARTS_AGAIN, "--name", "n1"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        lines = [process.stdout.readline().decode() for _ in range(3)]
-        process.kill()
-
-    assert lines[0] == f"{process.pid} ['--name', 'n1'] begins\n"
-    assert lines[1:] == [f"{process.pid} ['--name', 'n1'] 1\n"] * 2

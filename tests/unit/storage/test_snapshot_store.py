@@ -18,7 +18,7 @@ STATE = bytes(range(256)) * 1000
 
 @pytest.fixture(autouse=True)
 def fast_disk(monkeypatch):
-    """Nothing here depends on durability, which `tests/simulation/test_crash_states.py` proves."""
+    """Nothing here depends on durability, which `test_crash_states.py` proves."""
     monkeypatch.setattr(os, "fsync", lambda _fd: None)
     monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
 

@@ -18,7 +18,7 @@ BATCHES = [(b"a" * 40, b"b" * 10), (b"", b"c" * 300), (b"d" * 7,)]
 
 @pytest.fixture(autouse=True)
 def fast_disk(monkeypatch):
-    """Nothing here depends on durability, which `tests/simulation/test_crash_states.py` proves."""
+    """Nothing here depends on durability, which `test_crash_states.py` proves."""
     monkeypatch.setattr(os, "fsync", lambda _fd: None)
     monkeypatch.setattr(os, "fdatasync", lambda _fd: None)
 

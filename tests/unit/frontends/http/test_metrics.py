@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import sys
-from asyncio.subprocess import PIPE
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -221,13 +220,6 @@ async def test_a_scrape_is_reused_for_a_second(http, monkeypatch):
     assert (await scraped(http))["keys",] == first["keys",] == 0
     http.node.clock = lambda: 101.0
     assert (await scraped(http))["keys",] == 1
-
-
-async def test_the_metrics_library_is_loaded_by_the_first_scrape():
-    code = "import sys, kvraft.frontends.http.server; print('prometheus_client' in sys.modules)"
-    run = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)
-
-    assert (await run.communicate())[0] == b"False\n"
 
 
 # -- requests

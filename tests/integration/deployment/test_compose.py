@@ -4,13 +4,11 @@ import json
 import os
 import re
 import resource
-import signal
 import socket
 import subprocess
 import sys
 import tomllib
-from contextlib import ExitStack, closing
-from http.client import HTTPConnection
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
@@ -19,15 +17,14 @@ import pytest
 import yaml
 from certificate_files import certificates
 from docker_sandbox import has_compose
-from processes import serve
 
 from kvraft import config
-from kvraft.cli.admin import local_cluster
 from kvraft_chaos import compose
-from kvraft_chaos.machine import free_base_port, wait_until
 from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[3]
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES = COMPOSE["services"]
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
@@ -251,51 +248,26 @@ def test_the_image_has_the_health_check():
     assert [name for name in SERVICES if "healthcheck" in SERVICES[name]] == ["toxiproxy"]
 
 
-@pytest.fixture
-def run_nodes(tmp_path):
-    """Run the first nodes of a cluster until the end of the test."""
-    cluster = local_cluster.describe(tmp_path, 3, free_base_port(3, config.PORT_STEP))
-    with ExitStack() as ends:
-
-        def run(count, *flags):
-            nodes = cluster.nodes[:count]
-            processes = [serve(cluster, node, "--http-listen", node.http, *flags) for node in nodes]
-            for process in processes:
-                ends.enter_context(process)
-                ends.callback(process.kill)
-            for process in processes:
-                assert any("serving clients" in line for line in process.stderr)
-            return processes
-
-        yield cluster.nodes[0], run
+def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(tmp_path):
+    with Cluster(tmp_path, http=True, fork=False) as cluster:
+        node, *others = cluster.start()
+        assert checked(node).returncode == 0
+        for other in others:
+            other.kill()
+            assert checked(other).returncode == 1
+        until(lambda: not node.is_ready())
+        assert checked(node).returncode == 0
+        node.pause()
+        hanging = checked(node)
+        assert (hanging.returncode, "does not respond" in hanging.stdout) == (1, True)
 
 
-def is_ready(node):
-    with closing(HTTPConnection(node.http, timeout=5)) as connection:
-        connection.request("GET", "/readyz")
-        return connection.getresponse().status == 200
-
-
-def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(run_nodes):
-    node, run = run_nodes
-    process, *others = run(3)
-    wait_until(lambda: is_ready(node), 20, "a quorum")
-    assert checked(process).returncode == 0
-    for other in others:
-        other.kill()
-        other.wait()
-        assert checked(other).returncode == 1
-    wait_until(lambda: not is_ready(node), 20, "no quorum")
-    assert checked(process).returncode == 0
-    process.send_signal(signal.SIGSTOP)
-    hanging = checked(process)
-    assert (hanging.returncode, "does not respond" in hanging.stdout) == (1, True)
-
-
-def test_a_node_with_tls_that_waits_for_the_others_is_alive(run_nodes, tmp_path):
+def test_a_node_with_tls_that_waits_for_the_others_is_alive(tmp_path):
     files = certificates(tmp_path)
-    (process,) = run_nodes[1](1, *(f"--client-tls-{name}={path}" for name, path in files.items()))
-    assert checked(process).returncode == 0
+    with Cluster(tmp_path, http=True, fork=False) as (node, *_):
+        node.start(*(f"--client-tls-{name}={path}" for name, path in files.items()))
+        node.logged("serving clients")
+        assert checked(node).returncode == 0
 
 
 @pytest.fixture
@@ -306,7 +278,7 @@ def container():
         def run(*words):
             idle = subprocess.Popen(["bash", "-c", "read", *words], stdin=subprocess.PIPE)
             processes.enter_context(idle)  # its input ends with the test, and so does it
-            wait_until(Path(f"/proc/{idle.pid}/cmdline").read_bytes, 5, "the end of exec")
+            until(Path(f"/proc/{idle.pid}/cmdline").read_bytes, what="the end of exec")
             return idle
 
         yield run

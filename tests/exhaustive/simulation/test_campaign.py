@@ -2,7 +2,14 @@
 
 import pytest
 
-from kvraft_chaos.simulation.runs import first_failing, run_seed, run_seeds
+from kvraft_chaos.simulation.mutants import MUTANTS, registry
+from kvraft_chaos.simulation.runs import (
+    Verdict,
+    first_failing,
+    run_seed,
+    run_seeds,
+    try_mutant,
+)
 from tests.harness.releases import RELEASES, folder_of
 
 SEEDS = 4
@@ -89,3 +96,22 @@ def test_the_log_of_a_failed_run_ends_at_the_violation(played):
     assert lines
     assert all(float(line.split()[0]) <= end for line in lines)
     assert float(run.log[-1].split()[0]) > end
+
+
+def test_a_verdict_names_what_detected_the_mutant():
+    verdict = try_mutant("hold_acks_for_disk", range(1, 3))
+    assert verdict.caught
+    assert verdict.seeds == 1
+    assert verdict.by == (
+        "schedule power_loss_keeps_acknowledged_entries: quorum-retention; seed 1: quorum-retention"
+    )
+
+
+def test_a_harmless_change_is_not_caught(monkeypatch):
+    schedule = "power_loss_keeps_acknowledged_entries"
+    harmless = registry.Mutant("harmless", "Nothing.", schedule=schedule, finding="lost")
+    monkeypatch.setitem(MUTANTS, "harmless", harmless)
+    verdict = try_mutant("harmless", range(3, 4))
+    assert verdict == Verdict("harmless", "Nothing.", "", "", 0, None, "")
+    assert not verdict.caught
+    assert verdict.by == "nothing"

@@ -21,7 +21,7 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client.values import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 EXPORTING = {
     "kvraft_client": "python.md",
     "kvraft_client.apscheduler": "python-integrations.md",

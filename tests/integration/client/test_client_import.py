@@ -78,3 +78,53 @@ def test_an_error_inside_the_package_is_shown_as_itself(monkeypatch):
     monkeypatch.setattr(kvraft_client, "import_module", load)
     with pytest.raises(ImportError, match="Client cannot be loaded: module 'grpc' has no attr"):
         from kvraft_client import Client  # noqa: F401, PLC0415
+
+
+def test_text_needs_its_parser_and_the_message_says_how_to_get_it():
+    code = (
+        "import sys; sys.modules['lark'] = None; import kvraft_client.requests as e\n"
+        "for make in (lambda: e.condition_proto('exists', b'k'), lambda: e.action_protos(['x'])):\n"
+        "    try: make()\n"
+        "    except ValueError as error: print(error)\n"
+    )
+
+    assert run(code).count("pip install 'kvraft[text]'") == 2
+
+
+def test_importing_the_client_needs_nothing_but_grpc_and_protobuf():
+    code = (
+        "import sys, kvraft_client\n"
+        "roots = {name.partition('.')[0] for name in sys.modules}\n"
+        "kvraft = {name for name in sys.modules if name.startswith('kvraft.')}\n"
+        "print(sorted(roots & {'typer', 'rich', 'pysyncobj', 'sortedcontainers', 'kvraft_chaos'}),"
+        " sorted(kvraft - {name for name in kvraft if name.startswith('kvraft.v1')}))"
+    )
+
+    assert run(code).strip() == "[] []"
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "from kvraft_client import Client; Client('memory:')",
+        "from kvraft_client import testing as t; t.MemoryStore",
+    ],
+)
+def test_where_only_the_client_is_installed_it_says_what_is_missing(use):
+    code = f"import sys; sys.modules['sortedcontainers'] = None; {use}"
+    run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    last = run.stderr.splitlines()[-1]
+    assert last.endswith("MemoryStore needs sortedcontainers: pip install 'kvraft[server]'")
+
+
+def test_an_application_can_load_another_etcd_client_beside_kvraft():
+    program = """
+import kvraft.pytest_plugin, kvraft_chaos.testing, kvraft_client
+from google.protobuf import descriptor_pb2, descriptor_pool
+with kvraft_client.Client("memory:") as client:
+    client.put("key", "value")
+other = descriptor_pb2.FileDescriptorProto(name="rpc.proto", package="etcdserverpb")
+other.message_type.add(name="ResponseHeader")
+descriptor_pool.Default().AddSerializedFile(other.SerializeToString())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[2] / "scripts"
+SCRIPTS = Path(__file__).parents[3] / "scripts"
 PRETENDER = """#!/bin/sh
 case "$1 $2" in
 --version*) echo Python 3.99 ;;

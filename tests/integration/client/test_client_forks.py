@@ -88,3 +88,27 @@ def test_processes_forked_from_a_busy_process_can_use_the_store(start):
     assert len(lines) == 25
     assert set(lines[5:]) == {"0"}
     assert len(node.named("Acquire")) == 1
+
+
+FORKS = """
+import os
+from kvraft_client import Client, InvalidRequest
+from kvraft_client.testing import MemoryStore
+
+with MemoryStore() as store:
+    if not os.fork():
+        for use in (lambda: Client(store.endpoints), lambda: store.advance(1)):
+            try:
+                use()
+            except InvalidRequest as refused:
+                print("use the fixture kvraft_cluster" in str(refused), flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+def test_a_forked_process_is_told_that_the_store_is_not_its_own():
+    done = subprocess.run(
+        [sys.executable, "-c", FORKS], capture_output=True, text=True, timeout=30, check=True
+    )
+    assert done.stdout == "True\nTrue\n"

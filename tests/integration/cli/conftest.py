@@ -1,0 +1,3 @@
+"""The fixtures of the command line's unit tests."""
+
+from tests.unit.cli.conftest import *  # noqa: F403 - fixtures

@@ -1,0 +1,201 @@
+"""The command as a process: its imports, signals and standard streams."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+
+import pytest
+import trustme
+
+from tests.unit.cli.test_cli_keys import write
+from tests.unit.cli.test_cli_outcome import LOST
+
+
+def python(code, **environment):
+    return subprocess.run(
+        [sys.executable, "-W", "error", "-c", code],
+        capture_output=True,
+        text=True,
+        check=False,
+        env={**os.environ, **environment},
+    )
+
+
+def test_an_unreachable_node_is_reported_without_loading_the_client(free_endpoint):
+    code = (
+        "import sys\n"
+        "from kvraft.cli.main import main\n"
+        "from kvraft.cli.ui import reachability\n"
+        "reachability.PROBE_TIMEOUT_S = 60.0\n"
+        f"sys.argv = ['kvraft', 'get', 'k', '--endpoints', '{free_endpoint}']\n"
+        "try:\n    main()\nexcept SystemExit as end:\n    assert end.code == 1, end.code\n"
+        "print([name for name in ('grpc', 'google.protobuf', 'rich') if name in sys.modules])"
+    )
+    assert python(code).stdout == "[]\n"
+
+
+def test_ctrl_c_while_a_command_loads_ends_it_without_a_word():
+    """At the first module that it imports, and at its last."""
+    for name in ("kvraft.cli.app", "kvraft.cli.data.reads"):
+        code = (
+            "import os, signal, sys\n"
+            "class Interrupting:\n"
+            "    def find_spec(self, name, *_):\n"
+            f"        if name == {name!r}:\n"
+            "            os.kill(os.getpid(), signal.SIGINT)\n"
+            "sys.meta_path.insert(0, Interrupting())\n"
+            "from kvraft.cli.main import main\n"
+            "sys.argv = ['kvraft', 'get', 'k']\n"
+            "main()"
+        )
+        result = python(code)
+        assert (result.returncode, result.stderr) == (130, "")
+
+
+def test_ctrl_c_after_the_output_leaves_no_trace():
+    code = (
+        "import atexit, os, signal, sys\n"
+        "atexit.register(lambda: os.kill(os.getpid(), signal.SIGINT))\n"
+        "from kvraft.cli.main import main\n"
+        "sys.argv = ['kvraft', 'drill', '--list']\n"
+        "main()"
+    )
+    result = python(code)
+    assert (result.returncode, result.stderr) == (130, "")
+    assert "lost-update" in result.stdout
+
+
+def test_a_handshake_that_fails_is_one_line(node, tmp_path):
+    authority = tmp_path / "ca.pem"
+    trustme.CA().cert_pem.write_to_path(str(authority))
+    words = ["get", "k", "--ca", str(authority), "--timeout", "10", "--endpoints", node.endpoint]
+    run = subprocess.run(
+        [sys.executable, "-m", "kvraft", *words], capture_output=True, text=True, check=False
+    )
+
+    assert (run.returncode, run.stderr.count("\n")) == (1, 1), run.stderr
+    older = "FD Shutdown" in run.stderr
+    assert ("port and the TLS settings" if older else "the node does not use TLS") in run.stderr
+    assert f"endpoint {node.endpoint}]" in run.stderr
+
+
+def test_a_closed_output_ends_the_command_quietly(node):
+    """As in `kvraft list --keys-only | head -1`."""
+    with node.store.lock:
+        node.store.put(b"k", b"v")
+    reading, writing = os.pipe()
+    os.close(reading)
+    run = subprocess.run(
+        [sys.executable, "-m", "kvraft", "list", "--keys-only"],
+        stdout=writing, stderr=subprocess.PIPE, text=True, check=False,
+        env={**os.environ, "KVRAFT_ENDPOINTS": node.endpoint},
+    )  # fmt: skip
+    os.close(writing)
+
+    assert (run.returncode, run.stderr) == (1, "")
+
+
+def test_a_client_command_loads_no_server_code(node):
+    code = (
+        "import sys\n"
+        "from kvraft.cli.main import main\n"
+        "sys.argv = ['kvraft', 'put', 'k', 'v', '-o', 'json']\n"
+        "try:\n    main()\nexcept SystemExit as end:\n    assert end.code == 0, end.code\n"
+        "bad = ('kvraft_client._async', 'kvraft_client.recipes', 'kvraft.core',"
+        " 'kvraft.storage', 'kvraft.consensus', 'kvraft.replica',"
+        " 'kvraft.api', 'kvraft.frontends', 'kvraft.node', 'pysyncobj',"
+        " 'sortedcontainers', 'rich', 'lark', 'pydantic')\n"
+        "print([name for name in sys.modules if name.startswith(bad)])"
+    )
+    result = python(code, KVRAFT_ENDPOINTS=node.endpoint)
+
+    assert result.stderr == ""
+    assert result.stdout.splitlines()[-1] == "[]"
+    assert json.loads(result.stdout.splitlines()[0])["value"] == "v"
+
+
+def test_the_help_loads_neither_grpc_nor_rich():
+    code = (
+        "import sys\n"
+        "from kvraft.cli.main import main\n"
+        "sys.argv = ['kvraft', '--help']\n"
+        "try:\n    main()\nexcept SystemExit:\n    pass\n"
+        "print([name for name in ('grpc', 'google.protobuf', 'rich') if name in sys.modules])"
+    )
+    assert python(code).stdout.splitlines()[-1] == "[]"
+
+
+def test_serve_loads_neither_typer_nor_rich_nor_the_client():
+    code = (
+        "import sys\n"
+        "from kvraft.cli.main import main\n"
+        "sys.argv = ['kvraft', 'serve', '--help']\n"
+        "try:\n    main()\nexcept SystemExit:\n    pass\n"
+        "print([name for name in sys.modules if name in ('typer', 'rich', 'kvraft_client')])"
+    )
+    result = python(code)
+
+    assert result.stderr == ""
+    assert "kvraft serve" in result.stdout
+    assert result.stdout.splitlines()[-1] == "[]"
+
+
+def test_without_typer_there_is_one_clear_line():
+    code = (
+        "import sys\n"
+        "sys.modules['typer'] = None\n"
+        "from kvraft.cli.main import main\n"
+        "sys.argv = ['kvraft', 'get', 'k']\n"
+        "main()"
+    )
+    result = python(code)
+
+    assert result.returncode == 1
+    assert result.stderr == (
+        "kvraft: error: the command line needs typer: pip install 'kvraft[cli]', or"
+        " 'kvraft[server,cli]' to run nodes too\n"
+    )
+
+
+def test_the_shell_is_completed():
+    result = python(
+        "import sys\nfrom kvraft.cli.main import main\nsys.argv = ['kvraft']\nmain()",
+        _KVRAFT_COMPLETE="complete_bash",
+        COMP_WORDS="kvraft sna",
+        COMP_CWORD="1",
+    )
+
+    assert result.stdout.strip() == "snapshot"
+
+
+def test_rows_appear_while_others_are_on_their_way(begin, node):
+    """And with the last page, which never comes, nothing that arrived is lost."""
+    for number in range(300):
+        write(node, b"%03d" % number, b"v")
+    node.store.page = 200
+    node.script["List"] = [None, node.hang]
+    process = begin("list", "--timeout", "60")
+    seen = [process.stdout.readline() for _ in range(190)]
+    assert seen[3].split()[:2] == ["000", "v"]
+
+
+def test_a_closed_standard_input_is_no_empty_value(node):
+    words = f"{shlex.quote(sys.executable)} -m kvraft put k - --endpoints {node.endpoint} <&-"
+    run = subprocess.run(["sh", "-c", words], capture_output=True, text=True, check=False)
+    assert (run.returncode, node.store.entries) == (1, {})
+    assert "reads the value from standard input, which is closed" in run.stderr
+
+
+@pytest.mark.usefixtures("few_tries")
+@pytest.mark.parametrize("key", [b"a  b", b"a\nb", b"\xff'"])
+def test_the_printed_command_quotes_any_key_correctly(kvraft, node, key):
+    given = os.fsdecode(key)
+    node.script["Put"] = [LOST] * 200
+    result = kvraft("put", "k", "v", "--idempotency-key", given)
+    told = result.stderr.partition("--idempotency-key ")[2].partition(" --endpoints")[0]
+    said = subprocess.run(["bash", "-c", f"printf %s {told}"], capture_output=True, check=True)
+
+    assert said.stdout == key
+    assert kvraft("outcome", "--idempotency-key", given).stdout.startswith("never applied")
