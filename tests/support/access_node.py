@@ -4,8 +4,8 @@ import asyncio
 from contextlib import ExitStack
 
 import pytest
+from cheap_passwords import use_cheap_passwords
 
-from kvraft.api.access.passwords import Cost, Passwords
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft_client import Client, shared
 from kvraft_client.credential import CLEARTEXT_VARIABLE, VARIABLES
@@ -22,7 +22,7 @@ class AccessNode:
         self._stack = stack
         self.store = stack.enter_context(MemoryStore())
         self.services = self.store.node.services
-        self.services.logins.passwords = Passwords(Cost(log_n=4, r=1, p=1))
+        use_cheap_passwords(self.services)
         self._loop = self.store.run(asyncio.get_running_loop)
         server = self.store.run(lambda: Nghttp2Server(self.services, "127.0.0.1:0"))
         self._await(server.start())

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import grpc.aio
 import h11
+from cheap_passwords import use_cheap_passwords
 from google.protobuf.json_format import MessageToJson, ParseDict
 from http_node import HttpNode, close
 
@@ -84,6 +85,7 @@ class ClosedNode:
         self.node, self._stack = node, stack
         recovery = Credential.of_token(RECOVERY_TOKEN.encode())
         self.services = Services(node, limits=limits, etcd=EtcdServices, recovery=recovery)
+        use_cheap_passwords(self.services)
         self.methods = all_methods(self.services)
         self.refusals = []
         self.services.access_controller.refusals.listeners.append(self.refusals.append)

@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 import pytest
 from closed_node import PIPELINE, closed_node, next_of, token
 
-from kvraft.api.access.passwords import Cost, Passwords
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.access_commands import ChangeUser, DeleteUser, SetRole, token_digest
 from kvraft.core.commands import Put
@@ -30,7 +29,6 @@ class Node:
     def __init__(self, closed):
         self.closed, self.unix_s = closed, 1_000_000.0
         closed.node.environment.unix_time = lambda: self.unix_s
-        closed.services.logins.passwords = Passwords(Cost(1, 1, 1))
 
     async def call(self, path, fields, secret, frontend="nghttp2"):
         return await self.closed.call(frontend, path, fields, metadata={"token": secret})

@@ -6,9 +6,10 @@ import time
 
 import pytest
 import pytest_asyncio
+from cheap_passwords import CHEAP
 
 from kvraft.api.access import passwords
-from kvraft.api.access.passwords import Cost, Passwords, source_of
+from kvraft.api.access.passwords import Passwords, source_of
 from kvraft.api.common.errors import CallError
 from kvraft.core.access_commands import token_digest
 from kvraft.core.commands import Reason
@@ -17,7 +18,6 @@ from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
-CHEAP = Cost(1, 1, 1)
 HOME, ELSEWHERE = "192.0.2.1:5000", "192.0.2.2:5000"
 PATIENT_S = 60
 

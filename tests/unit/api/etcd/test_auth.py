@@ -7,12 +7,12 @@ from base64 import b64encode
 import grpc.aio
 import pytest
 import pytest_asyncio
+from cheap_passwords import use_cheap_passwords
 from etcd_calls import apply, failure
 from google.protobuf.json_format import MessageToDict, ParseDict
 from http_node import serving
 
 from kvraft.api.access.audit import Audit
-from kvraft.api.access.passwords import Cost, Passwords
 from kvraft.api.etcd import leases
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.native.cluster import HostStatus
@@ -132,7 +132,7 @@ async def store(protocol, lines):
         serving(node=node, etcd=EtcdServices, host_status=host) as http,
         grpc.aio.insecure_channel(http.grpc.address) as channel,
     ):
-        http.grpc.services.logins.passwords = Passwords(Cost(1, 1, 1))
+        use_cheap_passwords(http.grpc.services)
         yield Store(http, channel, protocol)
     node.environment.stop()
 
