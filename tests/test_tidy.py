@@ -3,10 +3,11 @@
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
-ROOT = Path(__file__).resolve().parent.parent
+THIS = Path(__file__).resolve()
+ROOT = THIS.parent.parent
 BANNED_MODULE_WORDS = {"util", "utils", "helper", "helpers", "manager", "managers", "misc"}
 DIRECTORIES = (
     ".ci", "benchmarks", "chaos", "client", "console", "deploy", "docker", "docs", "kvraft",
@@ -24,6 +25,7 @@ GENERATED = (
 )
 
 
+@cache
 def sources(*suffixes: str) -> list[Path]:
     """Return the project's files. An archive has no git, and a user's files are not ours."""
     paths = [ROOT / name for name in FILES]
@@ -31,6 +33,7 @@ def sources(*suffixes: str) -> list[Path]:
     return [path for path in paths if path.name.endswith(suffixes) and not path.is_dir()]
 
 
+@cache
 def ours() -> list[Path]:
     return [
         path
@@ -51,22 +54,12 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
-class Outline(NamedTuple):
-    """What the rules ask of a file; whole trees would keep the garbage collector busy."""
-
-    purpose: str | None
-    docstrings: list[str]
-    """Those of modules, classes and functions, and those below attributes."""
-
-
-def outline(source: str) -> Outline:
-    tree = ast.parse(source)
-    found = Outline(ast.get_docstring(tree) if tree.body else "empty", [])
-    for node in statements(tree):
+def docstrings(source: str) -> Iterator[str]:
+    """Yield the docstrings of the module, and of its classes, functions and attributes."""
+    for node in statements(ast.parse(source)):
         match node:
             case ast.Expr(value=ast.Constant(value=str(text))):
-                found.docstrings.append(text.strip())
-    return found
+                yield text.strip()
 
 
 def test_a_file_is_named_after_its_subject() -> None:
@@ -77,13 +70,15 @@ def test_a_file_is_named_after_its_subject() -> None:
 
 def test_docstrings_stand_alone() -> None:
     """A module has one. None continues another docstring, or repeats the imports."""
-    files = {name_of(path): outline(path.read_text()) for path in ours()}  # takes seconds: once
-    unexplained = [name for name, file in files.items() if not file.purpose]
+    files = {name_of(path): path.read_text() for path in ours()}
+    start = re.compile(r'(#.*\n|\n)*(r?"""\s*[^"\s]|\Z)')
+    unexplained = [name for name, source in files.items() if not start.match(source)]
     dependent = [
         (name, text)
-        for name, file in files.items()
+        for name, source in files.items()
         if not name.startswith("tests/")
-        for text in file.docstrings
+        if "Imports:" in source or re.search(r'"\s*(\.\.\.|Of )', source)  # parsing is slow
+        for text in docstrings(source)
         if text.startswith(("...", "Of ")) or "Imports:" in text
     ]
 
@@ -92,21 +87,17 @@ def test_docstrings_stand_alone() -> None:
 
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:
     pattern = re.compile(
-        r"\b(TODO|FIXME|XXX|NotImplementedError)\b|# type: ignore$|# noqa$", re.MULTILINE
+        r"TODO\b|FIXME\b|X(?<!\wX)XX\b|NotImplementedError\b|# type: ignore$|# noqa$", re.MULTILINE
     )
-    left = {
-        name_of(path): pattern.findall(path.read_text())
-        for path in ours()
-        if path != Path(__file__).resolve()
-    }
+    left = {name_of(path): pattern.findall(path.read_text()) for path in ours() if path != THIS}
 
     assert {name: found for name, found in left.items() if found} == {}
 
 
 def test_no_path_of_a_machine_and_no_registry_host() -> None:
-    pattern = re.compile(r"(?<![\w.])/(?:work|home|root)/\w|--(?:extra-)?index-url|--find-links")
+    pattern = re.compile(r"/(?<![\w.]/)(?:work|home|root)/\w|--(?:extra-)?index-url|--find-links")
     for path in sources(".py", ".md", ".toml", ".yml", ".yaml", ".sh", ".txt", ".proto", "run"):
-        if path != Path(__file__).resolve():
+        if path != THIS:
             assert not pattern.search(path.read_text()), path.relative_to(ROOT)
 
 
