@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Self
 
 from kvraft import platforms
+from kvraft.config import SETTINGS
 from kvraft_chaos import slow_disk, wall_clock
 from kvraft_chaos.checkers.leaders import LeaderFact, facts_in_log
 from kvraft_chaos.machine import ProcessReaper, free_ports
@@ -204,6 +205,13 @@ STOP_SECONDS = 10.0
 KVRAFT = (sys.executable, "-m", "kvraft", "serve")
 
 
+def _inherited_variables() -> dict[str, str]:
+    """Return the environment without the node settings that describe the user's real cluster."""
+    tuning = {"grpc_server", "state_mib", "login_ttl_s", "etcd_progress_ms"}
+    hidden = {each.variable for name, each in SETTINGS.items() if name not in tuning}
+    return {name: value for name, value in os.environ.items() if name not in hidden}
+
+
 class ChaosCluster(ObservedCluster):
     """A local cluster that starts when its `with` block is entered and stops
     when the block exits.
@@ -324,7 +332,7 @@ class ChaosCluster(ObservedCluster):
         with node.log.open("ab") as log:
             node.process = subprocess.Popen(  # noqa: S603  (our own command)
                 [*self._command, *self.arguments(name)],
-                env={**os.environ, **additional},
+                env={**_inherited_variables(), **additional},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -11,8 +11,6 @@ from command_line import kvraft
 from kvraft_chaos.history import decode_events, operations
 from kvraft_client.testing import LocalCluster
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/testing-your-program.md").read_text()
 PLUGIN = "kvraft.pytest_plugin"

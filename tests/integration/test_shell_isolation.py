@@ -30,7 +30,7 @@ def test_the_variables_of_the_shell_are_replaced():
         shell = dict.fromkeys(("KVRAFT_ENDPOINTS", *HIDDEN), f"127.0.0.1:{server.getsockname()[1]}")
         done = subprocess.run(
             [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", test],
-            cwd=Path(__file__).parents[1], env=os.environ | shell,
+            cwd=Path(__file__).parents[2], env=os.environ | shell,
             capture_output=True, text=True, check=False,
         )  # fmt: skip
 
