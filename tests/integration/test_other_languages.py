@@ -8,7 +8,6 @@ from uuid import uuid4
 import grpc
 import pytest
 from processes import kill
-from waiting import until
 
 from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
@@ -21,8 +20,7 @@ from kvraft.v1 import (
     lock_pb2,
     lock_pb2_grpc,
 )
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import until
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/other-languages.md").read_text()
 AGAIN = grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED

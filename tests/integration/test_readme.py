@@ -1,4 +1,4 @@
-"""Every command and example that README and docs show, as a newcomer would type them."""
+"""The examples of released READMEs, and the commands and names of the operators' pages."""
 
 import json
 import re
@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from command_line import kvraft
 from doc_examples import blocks, commands, run_python, run_shell
-from released import RELEASES, text_of
 
 from kvraft.config import parser
+from tests.harness.releases import RELEASES, text_of
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
@@ -24,17 +24,7 @@ COMMANDS = (
 """That the manual shows with options."""
 
 
-def test_the_examples_run(module_cluster, tmp_path):
-    (code,) = blocks(README, "python")
-    put, cas = commands(README, "kvraft")
-
-    assert run_python(code, module_cluster) == "alice has the seat\nbob is too late\n"
-    run_shell(put, module_cluster, tmp_path)
-    assert "alice" in run_shell(cas, module_cluster, tmp_path)
-
-
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.slow
 def test_the_examples_of_released_versions_still_run(release, cluster, tmp_path):
     """Programs written by them keep working."""
     readme = text_of(release, "README.md")
@@ -51,7 +41,7 @@ def test_the_make_targets_exist():
     shown = {words[1] for words in commands(README, "make")}
     shown |= set(re.findall(r"`make ([a-z]+)`", README))
 
-    assert shown >= {"up", "down", "test", "docs"}
+    assert shown >= {"up", "down", "partition", "test", "docs"}
     assert shown <= targets
 
 

@@ -1,0 +1,34 @@
+"""The compare-and-set examples of docs/other-languages.md print what the page shows."""
+
+import os
+import shlex
+import sysconfig
+
+import pytest
+from reader import new_reader, section
+
+from tests.harness import tools
+
+PAGE = "docs/other-languages.md"
+
+
+@pytest.fixture(scope="module")
+def reader(tmp_path_factory):
+    with new_reader(tmp_path_factory.mktemp("guide")) as made:
+        made.run("kvraft cluster start")
+        yield made
+
+
+def test_compare_and_set_with_plain_stubs(reader):
+    output = reader.follow(section(PAGE, "Compare-and-set with plain stubs"))
+
+    # -S hides the editable installation of kvraft, so that only the generated stubs remain.
+    libraries = shlex.quote(sysconfig.get_path("platlib"))
+    assert reader.run(f"PYTHONPATH={libraries} python -S build/stubs/cas.py") == output
+
+
+@pytest.mark.timeout(900)  # the first use compiles grpcurl
+def test_compare_and_set_with_grpcurl(reader):
+    reader.environment["PATH"] += f"{os.pathsep}{tools.grpcurl().parent}"
+
+    reader.follow(section(PAGE, "Compare-and-set with grpcurl"))

@@ -1,0 +1,42 @@
+"""The README's three uses run on real nodes, and print what the README shows."""
+
+import re
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+from reader import new_reader, section, shows
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with new_reader(tmp_path) as made:
+        yield made
+
+
+def without_node_state(output):
+    """Mask each node's role and figures, and the column that `status` adds for a lagging node."""
+    return re.sub(r" (leader|follower) .*| +note *$", "", output, flags=re.MULTILINE)
+
+
+def test_launch_a_cluster_and_compare_and_set(reader):
+    output = reader.follow(section("README.md", "Launch a cluster"), without_node_state)
+
+    roles = re.findall(r"^ n\d +\S+ +(\w+)", output, re.MULTILINE)
+    assert sorted(roles) == ["follower", "follower", "leader"]
+    with closing(HTTPConnection(re.search(r"http://(\S+)/", output)[1])) as console:
+        console.request("GET", "/")
+        assert b"<html" in console.getresponse().read()
+
+    reader.follow(section("README.md", "Compare-and-set over gRPC"))
+
+    reader.run("make down")
+    assert [node.pid() for node in reader.cluster.nodes] == [None] * 3
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_shown"),
+    [("not ...\n...\nbob", True), ("swapped", False), ("bob\nalice", False), ("bob\nbob", False)],
+)
+def test_shown_lines_must_be_whole_and_in_order(shown, is_shown):
+    assert shows(shown, "not swapped\nalice\nbob\n") == is_shown
