@@ -14,16 +14,6 @@ from kvraft_chaos.leader_faults import endpoints_of, under_faults, undisturbed
 from kvraft_chaos.proxies import ToxiproxyError, found_server
 from kvraft_client import AsyncClient
 
-
-def pytest_collection_modifyitems(config, items):
-    """Skip `long` tests unless they are selected by `-m long` or by file."""
-    if config.option.markexpr or not all(Path(each).is_dir() for each in config.args):
-        return
-    long = [item for item in items if item.get_closest_marker("long")]
-    config.hook.pytest_deselected(items=long)
-    items[:] = [item for item in items if item not in long]
-
-
 ROOT = Path(__file__).resolve().parents[1]
 
 

@@ -1,14 +1,11 @@
 """Lost replies and repeated requests have one effect each; without identities, several."""
 
-import pytest
-
 from kvraft_chaos import double_effects
 
 OPERATIONS = 1_000
 OF_THE_CONTROL = 200
 
 
-@pytest.mark.smoke
 def test_lost_replies_and_repeated_requests_have_one_effect(progress):
     audit = double_effects.run(OPERATIONS, identities=True, seed=1)
     progress(f"{audit}")
@@ -21,7 +18,6 @@ def test_lost_replies_and_repeated_requests_have_one_effect(progress):
     assert audit.refused == 0
 
 
-@pytest.mark.smoke
 def test_without_identities_there_are_double_effects(progress):
     """Control: the proxies have an effect, and the audit finds it."""
     audit = double_effects.run(OF_THE_CONTROL, identities=False, seed=1)

@@ -9,14 +9,14 @@ import sys
 
 import operator_commands
 import pytest
-import trustme
 from closable import wait_until_closable
 
 from kvraft_chaos.cluster import KVRAFT
-from kvraft_chaos.machine import free_ports, wait_until
+from kvraft_chaos.machine import free_ports
 from kvraft_chaos.proxies import ProxySpec, embedded_server
 from kvraft_chaos.topology import NODES, peer_link, peer_links
 from kvraft_client import Client
+from tests.harness.waiting import until
 
 START_S = 60.0
 ACTIONS = ("kill", "start", "pause", "resume", "cut", "join")
@@ -81,7 +81,7 @@ def operate(tmp_path):
 
         def start(command=KVRAFT, files=NO_TLS):
             started.append(Operated(tmp_path, proxies, command, files))
-            wait_until(started[0].healthy, START_S, "all follow a leader")
+            until(started[0].healthy, START_S, "all follow a leader")
             return started[0]
 
         yield start
@@ -92,7 +92,7 @@ def operate(tmp_path):
 @pytest.fixture
 def certified(tmp_path):
     """The files of a certificate, for nodes and clients."""
-    authority = trustme.CA()
+    authority = pytest.importorskip("trustme").CA()
     issued = authority.issue_cert(HOST)
     files = {name: str(tmp_path / f"{name}.pem") for name in ("ca", "cert", "key")}
     authority.cert_pem.write_to_path(files["ca"])
@@ -118,7 +118,6 @@ def strokes(out):
     return [(each["type"], each["name"]) for each in marks if each["type"] in ("strike", "heal")]
 
 
-@pytest.mark.slow
 def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
     operate, certified, tmp_path, progress
 ):
@@ -137,7 +136,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         assert found.pop("crashes") == "not looked at"
         assert set(found.values()) == {"valid"}
         assert {name for _, name in strokes(out)} == set(faults.split(","))
-        wait_until(operated.healthy, START_S, "the cluster is healthy again")
+        until(operated.healthy, START_S, "the cluster is healthy again")
     with operated.client() as kv:
         assert {each.key: each.value for each in kv.list("")} == {
             b"mine": b"precious",
@@ -145,7 +144,6 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         }
 
 
-@pytest.mark.slow
 def test_a_closed_cluster_is_tested_with_a_password(operate, tmp_path):
     operated = operate()
     wait_until_closable(operated.endpoints)
@@ -171,7 +169,7 @@ def test_nodes_that_read_locally_are_found(operate, tmp_path):
 
     assert done.returncode == 1, done.stderr
     found = {each["checker"]: each["verdict"] for each in json.loads(done.stdout)["findings"]}
-    assert found["linearizability"] == "invalid"
+    assert found["split-brain"] == found["linearizability"] == "invalid"
 
 
 def test_ctrl_c_heals_everything(operate, tmp_path):
@@ -192,11 +190,9 @@ def test_ctrl_c_heals_everything(operate, tmp_path):
         env={**os.environ, "TOXIPROXY_URL": "embedded"},
         stdout=subprocess.DEVNULL,
     ) as process:
-        wait_until(
-            lambda: (out / "faults.jsonl").exists() and len(strokes(out)) == 2, START_S, "struck"
-        )
+        until(lambda: (out / "faults.jsonl").exists() and len(strokes(out)) == 2, START_S, "struck")
         process.send_signal(signal.SIGINT)
         assert process.wait(START_S) == 0
-    wait_until(operated.healthy, START_S, "all nodes are back")
+    until(operated.healthy, START_S, "all nodes are back")
     with operated.client() as kv:
         assert list(kv.list("")) == []

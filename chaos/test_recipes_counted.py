@@ -13,8 +13,6 @@ from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import actions
 from kvraft_client.recipes import AsyncAccounts, AsyncQuota, AsyncSeats
 
-pytestmark = pytest.mark.long
-
 WORKERS = 6
 
 # -- the last seat
@@ -62,7 +60,6 @@ class SeatSales:
         return found
 
 
-@pytest.mark.smoke
 def test_the_last_seat_is_sold_once(recipes, progress):
     sales = SeatSales("shows")
     assert recipes.audited(sales.sell, sales.audit) == []
@@ -126,6 +123,7 @@ class Bank:
         return found + sorted(recorded ^ self.done.keys())
 
 
+@pytest.mark.long
 def test_transfers_keep_the_sum(recipes, progress):
     bank = Bank("bank")
     assert recipes.audited(bank.pay, bank.audit) == []
@@ -182,6 +180,7 @@ class Budget:
         return found
 
 
+@pytest.mark.long
 def test_regions_never_spend_more_than_the_total(recipes, progress):
     budget = Budget("budget")
     assert recipes.audited(budget.spend, budget.audit) == []

@@ -12,8 +12,6 @@ from kvraft_client.conditions import exists
 from kvraft_client.environment import boot_time
 from kvraft_client.recipes import AsyncDailyJob, AsyncPartitions, AsyncWorkQueue
 
-pytestmark = pytest.mark.long
-
 # -- a daily job
 
 
@@ -83,7 +81,6 @@ class Nights:
         return found if tokens == sorted(tokens, key=int) else [*found, tokens]
 
 
-@pytest.mark.smoke
 def test_a_daily_job_is_done_once_a_day(recipes, progress):
     nights = Nights("nightly")
     assert recipes.audited(nights.offer, nights.audit) == []
@@ -144,6 +141,7 @@ class Queue:
         return [] if logs == wanted else [logs]
 
 
+@pytest.mark.long
 def test_items_of_a_key_are_done_in_order_and_once(recipes, progress):
     queue = Queue("queue")
     assert recipes.audited(queue.run, queue.audit) == []
@@ -208,6 +206,7 @@ class Shards:
         return found + left
 
 
+@pytest.mark.long
 def test_a_partition_has_one_owner_at_a_time(recipes, progress):
     shards = Shards("shards")
     assert recipes.audited(shards.own, shards.audit, workers=4) == []

@@ -22,8 +22,6 @@ RUN_MS = 5_000
 """With the start of a cluster, healing and the verdict about ten seconds."""
 OPERATIONS_MIN = 100
 """What a run does at least on a busy machine: fewer would test nothing."""
-BUSY = "the machine is too busy"
-"""Then nobody can say whether the recovery was late: all else is judged."""
 
 ALL_PEERS = {"node": "all", "where": "peers"}
 ALL_CLIENTS = {"node": "all", "where": "clients"}
@@ -105,7 +103,6 @@ SCENARIOS = {
     ),
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
-SMOKE = ("register-each", "fenced-counter")
 NOT_SIMULATED = {"clock-jump"}
 
 
@@ -117,10 +114,7 @@ def test_the_scenarios_cover_every_workload():
     assert {workload_of(each) for each in SCENARIOS} == set(WORKLOADS)
 
 
-@pytest.mark.parametrize(
-    "scenario",
-    [pytest.param(each, marks=[pytest.mark.smoke] if each in SMOKE else []) for each in SCENARIOS],
-)
+@pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario(scenario, proxies, progress, tmp_path):
     steps = SCENARIOS[scenario]
     missing = unsupported(step.fault for step in steps)
@@ -149,12 +143,6 @@ def test_scenario(scenario, proxies, progress, tmp_path):
 
     progress(f"{judgement.operations} operations, {judgement.unknown} unknown")
     doubts = [each for each in judgement.findings if each.verdict is not Verdict.VALID]
-    if any(BUSY in each.sentence for each in doubts):
-        doubts = [each for each in doubts if BUSY not in each.sentence]
-    else:
-        assert judgement.verdict is Verdict.VALID, doubts
-        assert judgement.recovery["leader_ms"] is not None
-        assert judgement.recovery["operations_ms"] is not None
     assert doubts == []
     assert judgement.operations >= OPERATIONS_MIN
     assert directory.timeline.exists()

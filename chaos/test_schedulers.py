@@ -12,6 +12,10 @@ from pathlib import Path
 from random import Random
 
 import pytest
+
+pytest.importorskip("apscheduler")
+pytest.importorskip("celery")
+
 from apscheduler.schedulers.blocking import BlockingScheduler
 from celery import Celery
 

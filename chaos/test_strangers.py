@@ -6,7 +6,6 @@ The time limits need an otherwise idle machine.
 import io
 import json
 import re
-import resource
 import subprocess
 import sys
 import urllib.request
@@ -15,15 +14,13 @@ from functools import partial
 
 import pytest
 import stranger_flood
-import trustme
 from closable import wait_until_closable
-from machines import LIMIT_S, Machines
-from own_time import own_time
-from waiting import until
 
 from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import LIMIT_S, own_time, until
 
 pytestmark = [
     pytest.mark.long,
@@ -38,16 +35,14 @@ PASSWORD = "correct-horse-battery"
 
 @pytest.fixture
 def node(tmp_path):
-    machines = Machines(tmp_path, "n1")
-    yield machines["n1"]
-    machines.end()
-    assert "Traceback" not in machines["n1"].log
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster["n1"]
 
 
 def prepare(node):
     """Close the cluster, and stop the node so that it forgets the user's password."""
     node.serve("--single")
-    node.says("serving clients")
+    node.logged("serving clients")
     wait_until_closable(node.endpoint)
     with node.client() as kv:
         kv.access.add_user("ann", roles="admin")
@@ -59,20 +54,14 @@ def prepare(node):
 
 
 def start(node, flags, files):
-    def limit_files():
-        if files:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-
-    command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name, "--single", *flags]
-    command += ["--rejoin", "false"]
-    command += ["--data-dir", str(node.data), "--listen", node.endpoint, "--peer-listen", node.peer]
-    with node.log_file.open("wb") as log:
-        node.process = subprocess.Popen(command, stderr=log, preexec_fn=limit_files)  # noqa: PLW1509
-    node.says("serving metrics")
+    if files:
+        node.command = ("sh", "-c", f'ulimit -n {files} && exec "$@"', "sh", *node.command)
+    node.start("--rejoin=false", *flags)
+    node.logged("serving metrics")
 
 
 def tls_flags(folder):
-    authority = trustme.CA()
+    authority = pytest.importorskip("trustme").CA()
     authority.cert_pem.write_to_path(folder / "ca.pem")
     issued = authority.issue_cert("127.0.0.1")
     issued.cert_chain_pems[0].write_to_path(folder / "cert.pem")

@@ -11,7 +11,7 @@ from manual import missing_figures
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history import MAX_EVENTS
 from kvraft_chaos.operated import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
-from kvraft_chaos.run import judge, served
+from kvraft_chaos.run import judge, probes, served, split_brain
 from kvraft_chaos.run.directory import RunDirectory
 from kvraft_chaos.run.request import DEFAULT_FAULTS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
@@ -93,6 +93,8 @@ def test_the_bounds_are_those_of_the_code() -> None:
         ("operations", f"{judge.OPERATIONS_MS // 1_000} s"),
         ("succeed", f"{served.SILENT_MS // 1_000} s"),
         ("deadline", f"{CALL_SECONDS:g} s"),
+        ("minority", f"{split_brain.LONG_ENOUGH_MS / 1_000:g} s"),
+        ("timeout", f"{probes.SHORTEST_TIMEOUT_SECONDS:g} s"),
         ("events", f"{MAX_EVENTS:,}"),
         ("unknown", "tenth"),
     )

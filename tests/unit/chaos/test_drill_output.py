@@ -10,11 +10,11 @@ from io import StringIO
 from pathlib import Path
 
 import pytest
-from own_time import own_time
 
 from kvraft_chaos.drills.environment import together
 from kvraft_chaos.drills.output import Drill, Output
 from kvraft_chaos.drills.run import DRILLS, run
+from tests.harness.waiting import own_time
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/drills.md"
 

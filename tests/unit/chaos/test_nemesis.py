@@ -9,12 +9,12 @@ from fake_target import FakeTarget
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft_chaos.machine import wait_until
 from kvraft_chaos.nemesis.plan import FAULTS, instrumentation_for, unsupported
 from kvraft_chaos.nemesis.processes import PAUSE_MS, LoopClient
 from kvraft_chaos.nemesis.target import Unsupported
 from kvraft_chaos.observer import ClusterError
 from kvraft_chaos.topology import NODES, around, client_link
+from tests.harness.waiting import until
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 ANYWHERE = sorted(set(FAULTS) - {"slow-disk", "full-disk", "clock-jump", "rejoin"})
@@ -268,7 +268,7 @@ def test_a_client_on_an_event_loop_is_paused_and_resumed():
     thread.start()
     client, held = LoopClient("loop", loop), threading.Event()
     try:
-        wait_until(lambda: len(ticks) > 3, 5, "it runs")
+        until(lambda: len(ticks) > 3, what="it runs")
         client.pause()
         loop.call_soon_threadsafe(held.set)
         count = len(ticks)
@@ -276,7 +276,7 @@ def test_a_client_on_an_event_loop_is_paused_and_resumed():
         assert len(ticks) <= count + 1
         client.resume()
         assert held.wait(5)
-        wait_until(lambda: len(ticks) > count + 3, 5, "it goes on")
+        until(lambda: len(ticks) > count + 3, what="it goes on")
     finally:
         client.resume()
         loop.call_soon_threadsafe(loop.stop)

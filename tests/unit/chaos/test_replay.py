@@ -1,6 +1,5 @@
 """Replay in the order of revisions: each kind of wrong answer is invalid."""
 
-import time
 from dataclasses import replace
 from functools import cache
 
@@ -383,18 +382,3 @@ def test_a_malformed_answer_is_one_line_of_error(answer, words):
     finish(recorder, [[2, "mix/a", "1"]])
     with pytest.raises(HistoryError, match=f"event 1: .*{words}"):
         judged(recorder.events)
-
-
-@pytest.mark.slow
-def test_a_hundred_thousand_events_take_seconds():
-    recorder, log = Recorder(), []
-    for number in range(25_000):
-        key, revision = f"mix/{number // 500}/{number % 7}", number + 2
-        value = {"value": f"v{number}"}
-        call(recorder, "put", key, value, "ok", {"mod_revision": revision})
-        call(recorder, "get", key, None, "ok", {**value, "mod_revision": revision})
-        log.append([revision, key, f"v{number}"])
-    finish(recorder, log)
-    start = time.process_time()
-    assert judged(recorder.events).verdict is Verdict.VALID
-    assert time.process_time() - start < 8

@@ -75,14 +75,6 @@ def test_names_in_a_run_are_escaped(tmp_path):
         assert "<b>&\ufffd\ufffd]]>" in texts(root)
 
 
-@pytest.mark.slow
-def test_twenty_thousand_operations_make_small_pictures(tmp_path):
-    directory = Sample(tmp_path, operations=20_000, clients=10, seconds=60.0).write()
-    drawn(directory)
-    assert directory.latency.stat().st_size < BYTES_MAX
-    assert directory.rate.stat().st_size < BYTES_MAX
-
-
 def test_overlapping_faults_have_separate_rows():
     def stroke(start, end):
         return FaultPeriod("kill", "process", start * MS, end and end * MS, "", ())

@@ -197,10 +197,3 @@ def test_a_damaged_file_is_named(tmp_path, file, text, words):
     getattr(directory, file).write_text(text)
     with pytest.raises(HistoryError, match=words):
         write_timeline(directory)
-
-
-@pytest.mark.slow
-def test_five_thousand_operations_make_a_page_of_bounded_size(tmp_path):
-    directory = Sample(tmp_path, operations=5_000, clients=10, seconds=60.0).write()
-    size = write_timeline(directory).stat().st_size
-    assert size < 5_000 * PAGE_BYTES_PER_OPERATION

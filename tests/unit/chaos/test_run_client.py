@@ -6,10 +6,10 @@ import threading
 import pytest
 
 from kvraft_chaos.history import Recorder, operations
-from kvraft_chaos.machine import wait_until
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.runner import Client, loops
 from kvraft_chaos.workloads.script import Answer, Call
+from tests.harness.waiting import until
 
 PATIENCE_S = 10.0
 
@@ -111,7 +111,7 @@ def test_a_call_that_hangs_is_cancelled_and_unknown(recorder):
         assert performer.asked.wait(PATIENCE_S)
 
         assert not asked.join(0.0)
-        wait_until(lambda: len(recorder.events) == 2, PATIENCE_S, "it is broken off")
+        until(lambda: len(recorder.events) == 2, PATIENCE_S, "it is broken off")
     assert [each.type for each in recorder.events] == ["invoke", "info"]
     assert performer.dropped
 

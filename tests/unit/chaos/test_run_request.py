@@ -121,6 +121,27 @@ def test_a_mistake_is_named(given, what):
     assert what in refused(**given)
 
 
+def test_a_run_needs_no_option():
+    plan = Request().plan_asked()
+
+    assert plan.workload == "register"
+    assert plan.steps
+
+
+def test_partition_isolates_the_leader_and_lasts_long_enough():
+    for seed in range(30):
+        whole = Request(faults=["partition"], seed=seed).plan_asked().steps
+        short = Request(faults=["partition"], seed=seed, seconds=8).plan_asked().steps
+
+        assert {step.fault for step in whole} == {"isolate-leader", "isolate-follower", "halves"}
+        assert [step.fault for step in short] == ["isolate-leader"]
+        assert min(step.for_ms for step in (*whole, *short)) >= 3_500
+
+
+def test_partition_is_refused_if_links_cannot_be_cut():
+    assert "--on" in refused(faults=["partition"], possible={"kill": FAULTS["kill"]})
+
+
 def test_the_list_has_a_sentence_for_everything():
     listed = catalogue()
 

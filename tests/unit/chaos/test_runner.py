@@ -6,7 +6,6 @@ import threading
 import time
 
 import pytest
-from waiting import until
 
 from kvraft_chaos.access import PLAIN
 from kvraft_chaos.history import Recorder
@@ -15,6 +14,7 @@ from kvraft_chaos.run import runner
 from kvraft_chaos.run.directory import Marks, RunError, load_marks
 from kvraft_chaos.run.runner import Runner, loops, pauses_clients
 from kvraft_chaos.workloads.script import Answer, Call, Workload
+from tests.harness.waiting import until
 
 NAMES = ("n1", "n2", "n3")
 PHASES = ["setup", "faults", "healed", "finals", "end"]

@@ -23,7 +23,7 @@ from kvraft_chaos.workloads.recipes import Recipe
 from kvraft_chaos.workloads.script import Call
 from kvraft_client import AsyncClient
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 NAME = "lock/a"
 MS = 1_000_000

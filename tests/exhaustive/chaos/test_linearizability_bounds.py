@@ -5,11 +5,11 @@ import math
 import random
 
 import pytest
-from own_time import own_time
 
 from kvraft_chaos.checkers.linearizability import _Ranks, check, check_key
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import HistoryError, Operation, Recorder, operations
+from tests.harness.waiting import own_time
 
 VALID, INVALID, UNKNOWN = Verdict.VALID, Verdict.INVALID, Verdict.UNKNOWN
 
@@ -64,7 +64,6 @@ def served(clients, count, *, seed, unknown=0.0, revisions=True, values=10**9):
         {"revisions": False, "values": 5, "unknown": 0.02},
     ],
 )
-@pytest.mark.slow
 def test_a_thousand_operations_by_ten_clients_take_under_a_second(seed, shape):
     events = served(10, 1_000, seed=seed, **shape)
     report = check(events, seconds=math.inf, seconds_per_key=math.inf)
@@ -150,7 +149,6 @@ def test_the_memory_of_a_search_is_bounded_in_bytes():
     assert 2_000 < report.configurations < 6_000
 
 
-@pytest.mark.slow
 def test_memory_per_operation_does_not_grow_with_the_history():
     given = operations(served(10, 5_000, seed=1, revisions=False))
     assert check_key("k", given, seconds=math.inf, memory_bytes=25_000_000).verdict is VALID

@@ -13,7 +13,6 @@ from kvraft_chaos.report import write_timeline
 BINARY = browser.find()
 pytestmark = [
     pytest.mark.skipif(BINARY is None, reason="no browser found (Debian: apt install chromium)"),
-    pytest.mark.slow,
 ]
 PAINT_MS = 200.0
 """Of a whole run of 50,000 operations, on a busy machine; alone it takes some 20."""

@@ -8,9 +8,9 @@ from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Recorder
 from kvraft_chaos.leader_faults import RegisterWorkload, recorded
-from kvraft_chaos.machine import wait_until
 from kvraft_chaos.observer import NodeError, NodeStatus, Observer
 from kvraft_client.policy.retry import Effect, Failure, Outcome
+from tests.harness.waiting import until
 
 
 def failing(outcome, effect=Effect.MUTATION):
@@ -98,7 +98,7 @@ def run(store, *, lost=0, swaps=200):
         ("n1", "n2"), lambda node: Client(store, node, lost), recorder, clients=6, seed=1
     )
     with workload:
-        wait_until(lambda: workload.accepted_cas() >= swaps, 30, "swaps")
+        until(lambda: workload.accepted_cas() >= swaps, what="swaps")
         workload.check()
     assert workload.accepted_cas(["n1"]) + workload.accepted_cas(["n2"]) == workload.accepted_cas()
     assert {event.key for event in recorder.events} <= set(workload.keys())
@@ -134,5 +134,5 @@ def test_the_observer_notes_each_term_that_a_node_leads_in():
             return NodeStatus(self.node, True, next(terms, 3), self.node, 1, 1)
 
     with Observer(("n1",), lambda node: Leading(None, node, 0)) as observer:
-        wait_until(lambda: len(observer.facts) >= 3, 10, "three terms")
+        until(lambda: len(observer.facts) >= 3, what="three terms")
     assert [(fact.node, fact.term) for fact in observer.facts] == [("n1", 1), ("n1", 2), ("n1", 3)]

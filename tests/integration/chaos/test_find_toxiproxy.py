@@ -6,10 +6,10 @@ import subprocess
 import sys
 
 import pytest
-from waiting import until
 
 from kvraft_chaos.proxies import Proxies, ToxiproxyError, embedded_server, find_binary, found_server
 from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
+from tests.harness.waiting import until
 
 
 def program(directory, name, text="#!/bin/sh\nexit 3\n"):

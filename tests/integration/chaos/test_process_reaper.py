@@ -3,9 +3,8 @@
 import subprocess
 import sys
 
-from waiting import until
-
 from kvraft_chaos.machine import ProcessReaper
+from tests.harness.waiting import until
 
 STARTER = """
 import subprocess, sys, time

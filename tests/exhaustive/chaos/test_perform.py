@@ -18,7 +18,7 @@ from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Call
 from kvraft_client import AsyncClient
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 SHORT_SECONDS = 0.3
 """For calls that are not answered: their bounds are patched to this."""

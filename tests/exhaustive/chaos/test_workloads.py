@@ -112,13 +112,11 @@ WRONG_STORES = [
 
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize("lost", [0.0, 0.1])
-@pytest.mark.slow
 def test_each_workload_is_valid_on_a_correct_store(workload, lost):
     assert verdict(workload, history_of(workload(), CALLS, lost=lost)) is Verdict.VALID
 
 
 @pytest.mark.parametrize(("store", "workload"), WRONG_STORES)
-@pytest.mark.slow
 def test_each_workload_detects_a_wrong_store(store, workload):
     events = history_of(workload(), CALLS, store=store())
     assert verdict(workload, events) is Verdict.INVALID

@@ -5,10 +5,10 @@ import socket
 import time
 
 import pytest
-from own_time import own_time
 from upstream import connect, echo, ended, proxied, read_exactly, running
 
 from kvraft_chaos.proxies import ToxiproxyError
+from tests.harness.waiting import own_time
 
 BULK = bytes(range(256)) * 400
 

@@ -10,10 +10,11 @@ import pytest
 
 from kvraft import config
 from kvraft_chaos.cluster import ChaosCluster
-from kvraft_chaos.machine import EPHEMERAL, free_ports, wait_until
+from kvraft_chaos.machine import EPHEMERAL, free_ports
 from kvraft_chaos.observer import ClusterError
 from kvraft_chaos.proxies import ProxySpec, ToxiproxyError, embedded_server
 from kvraft_chaos.topology import NODES, around, client_link, peer_link, peer_links
+from tests.harness.waiting import until
 
 SLEEPER = (sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)")
 FAILING = (sys.executable, "-c", "import sys; sys.exit('no space on the moon')")
@@ -84,9 +85,9 @@ def test_nodes_connect_only_through_their_own_links(sleepers, proxies):
 def test_kill_restart_pause_and_resume_act_on_the_process(sleepers):
     first = sleepers.nodes["n1"].process.pid
     sleepers.pause("n1")
-    wait_until(lambda: state(first) == "T", 5, "stopped")
+    until(lambda: state(first) == "T", what="stopped")
     sleepers.resume("n1")
-    wait_until(lambda: state(first) in "SRD", 5, "running")
+    until(lambda: state(first) in "SRD", what="running")
     sleepers.kill("n1")
     assert gone(first)
     with pytest.raises(ClusterError, match="n1 is not running"):
@@ -105,7 +106,7 @@ def test_stopping_also_ends_paused_and_unresponsive_nodes(tmp_path, proxies, mon
     )
     with ChaosCluster(tmp_path, proxies, command=(sys.executable, "-c", stubborn)) as cluster:
         nodes = list(cluster.nodes.values())
-        wait_until(lambda: all(node.log.stat().st_size for node in nodes), 10, "all are up")
+        until(lambda: all(node.log.stat().st_size for node in nodes), what="all are up")
         pids = [node.process.pid for node in nodes]
         os.kill(pids[0], signal.SIGSTOP)
     assert all(gone(pid) for pid in pids)
@@ -150,9 +151,9 @@ def test_repairing_restores_everything_except_a_node_that_ended_by_itself(sleepe
     proxies.cut_silent(*around("n1"))
     proxies.set_enabled("n1-to-n2", enabled=False)
     os.kill(dead.pid, signal.SIGKILL)
-    wait_until(lambda: dead.poll() is not None, 5, "n3 ended")
+    until(lambda: dead.poll() is not None, what="n3 ended")
     sleepers.repair()
-    wait_until(lambda: state(stopped) in "SRD", 5, "n1 runs")
+    until(lambda: state(stopped) in "SRD", what="n1 runs")
     assert [name for name in NODES if sleepers.running(name)] == ["n1", "n2"]
     assert sleepers.holds.things() == []
     assert all(proxies.show(name)["enabled"] for name in proxies.names())

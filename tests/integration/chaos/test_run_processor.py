@@ -7,9 +7,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from waiting import until
 
 from kvraft_chaos.run.processors import ProcessorShare
+from tests.harness.waiting import until
 
 BUSY = "import os, sys\nos.sched_setaffinity(0, {int(sys.argv[1])})\nwhile True: pass"
 

@@ -131,7 +131,6 @@ def test_each_workload_is_valid_on_a_correct_store(workload, loses):
         (Lease, LossyPut, "lease keys"),
     ],
 )
-@pytest.mark.slow
 def test_each_workload_detects_a_wrong_store(workload, store, checker):
     found = {each.checker: each for each in findings(workload, store())}
     assert found[checker].verdict is Verdict.INVALID, found

@@ -11,8 +11,8 @@ import pytest
 
 from kvraft_chaos import slow_disk, wall_clock
 from kvraft_chaos.cluster import KVRAFT, ChaosCluster, Instrumentation, disk_file, replace_file
-from kvraft_chaos.machine import wait_until
 from kvraft_chaos.proxies import embedded_server
+from tests.harness.waiting import until
 
 SHOWN = """
 import os, time
@@ -69,7 +69,7 @@ def test_each_node_has_its_own_control_file_and_the_common_environment(tmp_path,
         ChaosCluster(tmp_path, proxies, command=SHOWS, **given) as nodes,
     ):
         logs = [node.log for node in nodes.nodes.values()]
-        wait_until(lambda: all(each.read_text().endswith("\n") for each in logs), 10, "all up")
+        until(lambda: all(each.read_text().endswith("\n") for each in logs), what="all up")
         for node in nodes.nodes.values():
             assert node.log_tail() == f"{disk_file(node.directory)} of it"
             assert disk_file(node.directory).read_text() == "0"
@@ -133,9 +133,9 @@ def test_the_compiled_library_moves_only_the_wall_clock(tmp_path, monkeypatch):
         return abs(wall - time.time() - seconds) < 30
 
     try:
-        wait_until(lambda: off_by(0), 5, "right at first")
+        until(lambda: off_by(0), what="right at first")
         for seconds in (3_600, -86_400, 0):
             replace_file(clock, f"{seconds:+d}")
-            wait_until(lambda seconds=seconds: off_by(seconds), 5, f"off by {seconds} s")
+            until(lambda seconds=seconds: off_by(seconds), what=f"off by {seconds} s")
     finally:
         child.communicate()

@@ -22,3 +22,8 @@ def proxies(request):
         pytest.skip("no toxiproxy-server found (scripts/install_toxiproxy.sh builds it)")
     with real_server(binary) as server:
         yield server
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _forked_nodes():
+    """Disable the parent fixture, because these tests start programs other than nodes."""

@@ -1,0 +1,115 @@
+"""The run of `make partition` convicts each minority bug, and passes correct nodes.
+
+Each run has a new seed, which the progress messages show.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+
+import pytest
+
+from kvraft_chaos.machine import ProcessReaper
+from kvraft_chaos.nemesis.plan import write_plan
+from kvraft_chaos.proxies import find_binary, real_server
+from kvraft_chaos.run.request import Request
+from tests.harness.releases import ROOT
+
+BUGS = {"local-reads": "get", "minority-writes": "cas", "minority-leases": "grant"}
+"""Each control, with the operation that its minority acknowledges."""
+five_times = pytest.mark.usefixtures("_repetition")
+
+
+@pytest.fixture(params=range(5))
+def _repetition():
+    """Repeat a test."""
+
+
+@pytest.fixture
+def run(tmp_path, progress):
+    """Run the command, require a verdict for it and each partition, and return their findings."""
+
+    def command(verdict, option="--faults=partition", toxiproxy="embedded"):
+        done = subprocess.run(
+            [sys.executable, "-m", "kvraft", "chaos", "run", option, "--out=run", "--json"],
+            cwd=tmp_path,
+            env={**os.environ, "TOXIPROXY_URL": toxiproxy},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == {"valid": 0, "invalid": 1}[verdict], done.stderr
+        result = json.loads(done.stdout)
+        progress(f"seed {result['seed']}: {result['verdict']}")
+        partitions = [each for each in result["findings"] if each["checker"] == "split-brain"]
+        assert [each["verdict"] for each in partitions] == [verdict] * 3, done.stderr
+        return partitions
+
+    return command
+
+
+def history(folder):
+    return [json.loads(line) for line in (folder / "run/history.jsonl").read_text().splitlines()]
+
+
+@contextmanager
+def busy_processes(count):
+    with closing(ProcessReaper()) as reaper, ExitStack() as stack:
+        for _ in range(count):
+            process = subprocess.Popen(
+                [sys.executable, "-c", "while True: pass"], start_new_session=True
+            )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            reaper.watch(process.pid)
+        yield
+
+
+def test_every_node_is_probed_and_minorities_refuse(run, tmp_path):
+    run("valid")
+
+    events = history(tmp_path)
+    probed = [each for each in events if (each["key"] or "").startswith("~probe/")]
+    kinds = {"get", "cas", "grant", "acquire"}
+    for node in ("n1", "n2", "n3"):
+        assert {it["f"] for it in probed if (it["node"], it["type"]) == (node, "ok")} >= kinds
+    assert {it["f"] for it in probed if (it["error"] or "").startswith("NO_QUORUM")} >= kinds
+    assert all(each["node"] for each in events if each["type"] == "ok")
+
+
+@pytest.mark.long
+@five_times
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_minority_bug_is_convicted(run, tmp_path, bug):
+    plan = Request(faults=["partition"]).plan_asked()
+    write_plan(replace(plan, negative=bug), tmp_path / "plan.json")
+
+    partitions = run("invalid", "--plan=plan.json")
+
+    events = history(tmp_path)
+    assert {events[at]["f"] for each in partitions for at in each["contradiction"]} == {BUGS[bug]}
+
+
+@pytest.mark.long
+@five_times
+def test_correct_nodes_are_valid(run):
+    run("valid")
+
+
+@pytest.mark.long
+@five_times
+def test_correct_nodes_are_valid_beside_busy_processes(run):
+    with busy_processes(4):
+        run("valid")
+
+
+@pytest.mark.long
+def test_correct_nodes_are_valid_with_the_real_toxiproxy(run):
+    binary = find_binary(os.environ, ROOT / ".tools")
+    if binary is None:
+        pytest.skip("no toxiproxy-server found (scripts/install_toxiproxy.sh builds it)")
+    with real_server(binary) as server:
+        run("valid", toxiproxy=server.url)
