@@ -33,7 +33,8 @@ def test_every_target_and_part_exists() -> None:
         assert set(parts) <= set(SCALE_PARTS if line.startswith("scale") else PARTS)
 
 
-@pytest.mark.parametrize("line", sorted(set(typed("python -m"))))
+# tests/interop/test_grpc_guide.py runs protoc, whose options are not in Python source.
+@pytest.mark.parametrize("line", sorted({it for it in typed("python -m") if "protoc" not in it}))
 def test_every_module_has_the_options_shown(line: str) -> None:
     module, *words = line.split()
     if module == "core_campaign":  # in tests/support

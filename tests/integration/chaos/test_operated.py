@@ -116,11 +116,11 @@ def test_links_between_nodes_can_only_be_cut(cluster):
 
 
 def test_a_command_that_fails_is_quoted():
-    on = [f"kill={PYTHON} -c 'raise SystemExit(\"no such host\")'", "start=no-such-program"]
+    on = [f"kill={PYTHON} -c 'raise SystemExit(\"no such host\")'", "start=./no-such-program"]
     commands = Commands(on)
     with pytest.raises(ClusterError, match=r"--on kill: .*: exit status 1: no such host"):
         commands.run("kill", {"node": "n1"})
-    with pytest.raises(ClusterError, match="--on start: no-such-program: No such file"):
+    with pytest.raises(ClusterError, match="--on start: ./no-such-program: No such file"):
         commands.run("start", {"node": "n1"})
     with pytest.raises(Unsupported, match="there is no --on pause"):
         commands.run("pause", {"node": "n1"})
