@@ -120,7 +120,7 @@ def test_a_command_that_fails_is_quoted():
     commands = Commands(on)
     with pytest.raises(ClusterError, match=r"--on kill: .*: exit status 1: no such host"):
         commands.run("kill", {"node": "n1"})
-    with pytest.raises(ClusterError, match="--on start: ./no-such-program: No such file"):
+    with pytest.raises(ClusterError, match=r"--on start: \./no-such-program: No such file"):
         commands.run("start", {"node": "n1"})
     with pytest.raises(Unsupported, match="there is no --on pause"):
         commands.run("pause", {"node": "n1"})
