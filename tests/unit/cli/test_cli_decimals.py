@@ -1,0 +1,51 @@
+"""Decimal amounts, notes about conditions, and advice on limits, with the real state machine."""
+
+import re
+
+import pytest
+from access_node import open_node  # noqa: F401 - a fixture
+from typer.testing import CliRunner
+
+from kvraft.cli.app import app
+
+
+@pytest.fixture
+def run(open_node, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("KVRAFT_ENDPOINTS", open_node.endpoint)
+    return lambda *words: CliRunner().invoke(app, words)
+
+
+def test_three_withdrawals_empty_an_account(run):
+    run("put", "k", '{"n": 0.30}')
+    words = ("update", "k", "value./n -= 0.10", "--if", "value./n >= :x", "--number", "x=0.10")
+    results = [run(*words) for _ in range(4)]
+
+    assert [each.exit_code for each in results] == [0, 0, 0, 2]
+    assert results[2].stderr == ""
+    assert '{"n":0.0}' in results[2].stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [
+        (("put", "k", "1", "--if", 'value >= "75"'), 0),
+        (("delete", "k", "--if", "value < :x", "--text", "x=75"), 2),
+        (("txn", "--if", 'count("k*") = 0', "--then", "get k"), 0),
+        (("put", "k", "1", "--if", 'exists."/a[0]"'), 2),
+        (("update", "j", "value./n += 0.12345678901234567891"), 0),
+        (("update", "j", "value./n += :x", "--number", "x=0.12345678901234567891"), 0),
+    ],
+)
+def test_a_probable_mistake_gets_a_note_and_keeps_its_exit_status(run, words, status):
+    run("put", "k", "9")
+    result = run(*words)
+
+    assert (result.exit_code, result.stderr.count("note: ")) == (status, 1)
+
+
+def test_the_advice_for_a_long_ttl_works(run):
+    put = ("put", "k", "v", "--ttl", "604800")
+    (advice,) = re.findall("`kvraft (.*?)`", run(*put).stderr)
+
+    assert run(*advice.replace("MS", "604800000").split()).exit_code == 0
+    assert run(*put).exit_code == 0
