@@ -389,3 +389,9 @@ def test_older_versions_record_no_time():
     plain.apply(9, Entry(1, (Put(b"k", b""),)))
     dated.apply(9, Entry(1, (Put(b"k", b""),), 7_000))
     assert (digest(dated), dated.changes) == (digest(plain), plain.changes)
+
+
+def test_a_snapshot_with_access_control_on_needs_an_access_revision():
+    end, head = section(Section.END, b""), ACCESS_HEAD.pack(Mode.ON, 0, 2, 0, 0)
+    with pytest.raises(CodecError, match="no revision"):
+        loaded(encoding(upgraded(6)).replace(end, section(Section.ACCESS, head) + end))

@@ -3,14 +3,18 @@
 import tracemalloc
 
 import pytest
-from core_access import ALICE, by, with_users
+from core_access import ADA, ALICE, by, with_users
 from core_states import apply, upgraded
 
-from kvraft.core.commands import DeleteRange, Entry, LeaseGrant, Put, Reason
+from kvraft.core.access_commands import SetLeaseQuota, SetQuota
+from kvraft.core.commands import DeleteRange, Entry, LeaseGrant, Put, Reason, SetInvariant
 from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.history import HistoryPoint
+from kvraft.core.history import Cause, HistoryPoint
+from kvraft.core.keyspace import Keyspace
+from kvraft.core.large_events import Deleted
 from kvraft.core.limits import LARGE_EVENTS, LARGE_STEP_KEYS
 from kvraft.core.machine import Paused
+from kvraft.core.removal import EarlierKeys
 from kvraft.core.results import EtcdResult
 
 ALL = EtcdDelete(b"\0", b"\0")
@@ -98,3 +102,43 @@ def test_a_refusal_does_not_show_the_size_of_values_that_the_caller_may_not_read
 
     assert refused.reason is Reason.TOO_LARGE
     assert not any(map(str.isdigit, refused.message))
+
+
+@pytest.mark.parametrize(
+    ("rule", "last", "reason"),
+    [
+        (SetQuota(b"a", 1, 999), EtcdPut(b"a2", b""), Reason.QUOTA_EXCEEDED),
+        (SetInvariant(b"a", False, immutable=True), EtcdDelete(b"a"), Reason.INVARIANT),
+        (Put(b"a", b"", 7), EtcdPut(b"b", b"", 7), Reason.LEASE_FULL),
+    ],
+)
+def test_a_rejected_operation_after_a_large_delete_changes_nothing(rule, last, reason):
+    machine = filled(3, touched_entries=2, keys_per_lease=1)
+    apply(machine, LeaseGrant(9_000, 7), Put(b"a", b""), rule)
+
+    refused = apply(machine, EtcdTxn((), (EtcdDelete(b"0", b"1"), last)))
+
+    assert (refused.reason, machine.key_count) == (reason, 4)
+
+
+def test_keys_with_a_ttl_count_for_their_user_until_a_large_delete_ends():
+    machine = with_users(version=6, touched_entries=2)
+    by(machine, ADA, SetLeaseQuota("alice", 9))
+    by(machine, ALICE, *(Put(b"a/%d" % number, b"", ttl_ms=9_000) for number in range(5)))
+    machine.may_pause = True
+    with pytest.raises(Paused) as paused:
+        by(machine, ADA, ALL)
+
+    assert {machine.lease_quotas()[0] for _ in paused.value.steps} == {("alice", 9, 5)}
+    assert machine.lease_quotas() == [("alice", 9, 0)]
+
+
+def test_counts_include_the_keys_that_a_large_delete_has_already_removed():
+    live, deleted = Keyspace(), Deleted(Cause.REQUEST)
+    for key in (b"a", b"b", b"c", b"d"):
+        live.put(key, (b"", 1, 1, 1, 0))
+    deleted.keys += [b"a", b"b", b"c"]
+    earlier = EarlierKeys(live, deleted)
+    for key in deleted.keys:
+        live.remove(key)
+        assert (earlier.count(b"", None), earlier.count(b"b", b"d")) == (4, 2)

@@ -1,5 +1,7 @@
 """`RenewLeases`, and the limits on leases from cluster version 6 on."""
 
+from math import inf
+
 import pytest
 from core_access import ADA, ALICE, BOB, SETUP
 from core_states import apply, upgraded
@@ -83,3 +85,11 @@ def test_the_range_of_the_limit_depends_on_the_cluster_version():
     command = SetLimits((Limit("leases", 200_001),))
     assert apply(upgraded(5), command).reason is Reason.INVALID
     assert isinstance(apply(upgraded(6), command), LimitsResult)
+
+
+def test_deadlines_of_several_leases():
+    machine = upgraded(6)
+    apply(machine, LeaseGrant(2_000, 1), LeaseGrant(1_000, 2), at=10)
+
+    assert [machine.first_expiry_ms(ids) for ids in ([1, 2], [1, 9], [9])] == [1_010, 2_010, inf]
+    assert [machine.count_due_leases(time_ms) for time_ms in (1_009, 1_010, 2_010)] == [0, 1, 2]

@@ -6,6 +6,7 @@ import pytest
 from core_states import apply, bootstrapped, digest, encoding, loaded
 
 from kvraft.core.commands import (
+    EXTENDED_CONFIGURATION,
     Configure,
     Peer,
     Reason,
@@ -15,6 +16,7 @@ from kvraft.core.commands import (
     encode_command,
     version_of,
 )
+from kvraft.core.layouts import U32, CodecError
 from kvraft.core.members import (
     REMOVALS_KEPT,
     admitted,
@@ -26,6 +28,7 @@ from kvraft.core.members import (
     with_learners,
     without,
 )
+from kvraft.core.versions import records_replacements
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 STARTED = replacing(THREE, "n3", "n4", "h:4")
@@ -121,3 +124,29 @@ def test_a_snapshot_keeps_replacements_and_removals():
     again = loaded(encoding(machine))
 
     assert (again.configuration, digest(again)) == (HALF_DONE, digest(machine))
+
+
+def test_the_members_of_an_unfinished_replacement_cannot_join_another_change():
+    both_vote = with_history(STARTED, promoted(STARTED, "n4"))
+
+    assert with_learners(HALF_DONE, {"n3": "h:3"}).reason is Reason.INVALID
+    assert replacing(both_vote, "n4", "n5", "h:5").reason is Reason.INVALID
+
+
+def test_replacing_a_member_by_itself_at_the_same_address_changes_nothing():
+    assert replacing(THREE, "n3", "n3", "h:3") is THREE
+
+
+def test_replacements_are_recorded_from_the_version_that_can_encode_them():
+    assert records_replacements(version_of(STARTED))
+    assert not records_replacements(version_of(STARTED) - 1)
+
+
+def test_a_plain_configuration_has_no_second_encoding():
+    def extended(configuration):
+        body = EXTENDED_CONFIGURATION.encode(configuration)
+        return encode_command(STARTED)[:3] + U32.pack(len(body)) + body
+
+    assert decode_command(extended(STARTED)) == STARTED
+    with pytest.raises(CodecError):
+        decode_command(extended(THREE))

@@ -1,0 +1,21 @@
+"""The defaults of limits, which depend on the cluster version and on `SetDefaults`."""
+
+import pytest
+from core_states import apply, encoding, loaded, upgraded
+
+from kvraft.core.commands import SetDefaults
+from kvraft.core.limits import default_limits
+
+
+@pytest.mark.parametrize("version", [5, 6, 7])
+def test_an_upgraded_cluster_has_the_defaults_of_its_version(version):
+    assert upgraded(version).limits == default_limits(version)
+
+
+@pytest.mark.parametrize(("limits", "size"), [({}, 96 << 20), ({"history_bytes": 9_000}, 9_000)])
+def test_a_new_default_applies_unless_the_limit_was_changed(limits, size):
+    machine = upgraded(6, **limits)
+    apply(machine, SetDefaults(96 << 20))
+
+    assert (machine.limits.history_bytes, machine.limits.default_history_bytes) == (size, 96 << 20)
+    assert loaded(encoding(machine)).limits == machine.limits

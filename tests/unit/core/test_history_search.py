@@ -1,0 +1,97 @@
+"""Stepwise scans and searches of the history find the same events as a plain filter."""
+
+import pytest
+from core_states import apply, upgraded
+
+from kvraft.core.commands import Delete, Entry, Put, Txn
+from kvraft.core.etcd_commands import EtcdDelete
+from kvraft.core.etcd_reads import PageRead
+
+KEYS = [b"%02d" % number for number in range(12)]
+RANGES = [(b"", b"z"), (b"03", b"10"), (b"05", b"06"), (b"x", b"z")]
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    """A history of many chunks, with small revisions and a large delete that spans chunks."""
+    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 4)
+    for name in ("SEARCHED_EVENTS", "SCANNED_EVENTS", "LARGE_EVENTS"):
+        monkeypatch.setattr(f"kvraft.core.history_search.{name}", 6)
+    machine, puts = upgraded(6, touched_entries=12), tuple(Put(key, b"") for key in KEYS)
+    apply(machine, *(Put(b"04/%d" % number, b"") for number in range(40)), EtcdDelete(b"0", b"1"))
+    apply(machine, *puts[:6], Txn(None, puts, ()), *map(Delete, KEYS[4:9]))
+    apply(machine, Txn(None, puts[::-1], ()), puts[5])
+    return machine
+
+
+def flat(revisions):
+    return [(each.revision, event) for each in revisions for event in each.events]
+
+
+def filtered(machine, start, end):
+    return [each for each in flat(machine.history_after(1, 999)) if start <= each[1].key < end]
+
+
+def searched(machine, edges, newest, before=b""):
+    found = []
+    while newest is not None:
+        changes, newest = machine.search_history(edges, 0, newest, before)
+        found, before = found + flat(changes), b""
+    return found[::-1]
+
+
+@pytest.mark.parametrize(("start", "end"), RANGES)
+def test_a_scan_returns_each_revision_whole_and_in_order(machine, start, end):
+    for _ in ("building the index", "using the index"):
+        after, steps = 1, []
+        while after < machine.revision:
+            revisions, after = machine.scan_history(start, end, after)
+            steps.append(list(revisions))
+        found = [each for step in steps for each in step]
+        assert flat(found) == filtered(machine, start, end)
+        assert len({each.revision for each in found}) == len(found)
+        assert len(steps) > 1
+
+
+@pytest.mark.parametrize("edges", RANGES)
+def test_a_search_continues_before_any_event(machine, edges):
+    expected = filtered(machine, *edges)
+    assert machine.search_history(edges, 0, machine.revision, b"").rest is not None
+    assert searched(machine, edges, machine.revision) == expected
+    for position, (revision, event) in enumerate(expected):
+        assert searched(machine, edges, revision, event.key) == expected[:position]
+
+
+def test_a_search_does_not_reveal_whether_a_key_outside_its_ranges_changed(machine):
+    edges, revision = (b"03", b"10"), machine.revision - 1
+    for key in (b"00", b"never written"):
+        assert searched(machine, edges, revision, key) == searched(machine, edges, revision - 1)
+
+
+def test_the_times_of_the_oldest_event():
+    machine = upgraded(6)
+    assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (None, 0)
+    for time_ms in (5, 6):
+        machine.apply(machine.index + 1, Entry(time_ms, (Put(b"k", b""),), 1_000 + time_ms))
+    assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (5, 1_005)
+
+
+def test_an_idle_history_keeps_its_minimum_of_revisions():
+    machine = upgraded(6, history_revisions=4, history_ms=100)
+    apply(machine, *(Put(key, b"") for key in KEYS), at=1)
+    apply(machine, at=1_000)
+    assert machine.compacted_revision == machine.revision - 4
+
+
+def test_a_read_below_a_full_history_is_noted():
+    machine = upgraded(6, history_bytes=1_000)
+    apply(machine, *(Put(key, b"") for key in KEYS), at=5)
+    machine.note_missed(machine.compacted_revision)
+    assert machine.history_missed_ms is None
+    machine.note_missed(machine.compacted_revision - 1)
+    assert machine.history_missed_ms == 5
+
+
+def test_an_empty_range_has_no_past_keys(machine):
+    page = PageRead(b"", b"\0", machine.revision - 1, limit=9, max_bytes=999)
+    assert (machine.read_past(page), page.entries, page.more) == (True, [], False)

@@ -1,0 +1,28 @@
+"""Limits on sizes, at small values. `tests/exhaustive/core` tests them at their defaults."""
+
+from core_states import apply, bootstrapped
+
+from kvraft.core.commands import Action, ActionKind, Reason, SetInvariant, Txn, Update
+from kvraft.core.results import CasResult, KeyValue, Unmet, encode_result, truncate
+
+
+def test_invariants_have_a_limited_number_of_prefix_lengths():
+    machine = bootstrapped(prefix_lengths=1)
+    results = apply(machine, *(SetInvariant(key, True, minimum=0) for key in (b"a", b"b", b"cc")))
+
+    assert (results[-1].reason, len(machine.invariants())) == (Reason.TOO_MANY_INVARIANTS, 2)
+
+
+def test_the_updates_of_a_transaction_share_one_limit():
+    machine = bootstrapped(written_bytes=4)
+    updates = tuple(Update(key, (Action(ActionKind.APPEND, b"xx"),)) for key in (b"a", b"b", b"c"))
+
+    assert apply(machine, Txn(None, updates, ())).reason is Reason.TOO_LARGE
+    assert len(apply(machine, Txn(None, updates[:2], ())).results) == 2
+
+
+def test_the_shortest_form_of_a_result_keeps_the_false_clause_or_the_key():
+    entry, shortest = KeyValue(b"k" * 99, b"", 1, 1, 1, 0), Unmet(3, (0,), ())
+
+    assert truncate(Unmet(3, (0, 1), (entry,)), len(encode_result(shortest))) == shortest
+    assert truncate(CasResult(False, entry), 10) == CasResult(False, entry)
