@@ -34,6 +34,18 @@ def test_launch_a_cluster_and_compare_and_set(reader):
     assert [node.pid() for node in reader.cluster.nodes] == [None] * 3
 
 
+def without_numbers(output):
+    """Mask the numbers, and the plural endings that depend on them."""
+    return re.sub(r"\d+", "0", re.sub(r"s\b", "", output))
+
+
+def test_run_a_partition_test(reader):
+    output = reader.follow(section("README.md", "Run a partition test"), without_numbers)
+
+    assert re.search(r"the majority committed [1-9]", output)
+    assert "split-brain" in (reader.folder / re.search(r"report +(.+)", output)[1]).read_text()
+
+
 @pytest.mark.parametrize(
     ("shown", "is_shown"),
     [("not ...\n...\nbob", True), ("swapped", False), ("bob\nalice", False), ("bob\nbob", False)],

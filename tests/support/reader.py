@@ -54,7 +54,8 @@ class Reader:
             "MAKEFLAGS": "--no-print-directory",
             "COLUMNS": "200",
         }
-        self.environment.pop("FORCE_COLOR", None)
+        for name in ("FORCE_COLOR", "TOXIPROXY_URL"):
+            self.environment.pop(name, None)
 
     def with_own_ports(self, text: str) -> str:
         offset = self._base_port - CLIENT_PORT
