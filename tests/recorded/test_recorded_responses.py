@@ -8,6 +8,7 @@ import hashlib
 import json
 import os
 import re
+from functools import cache
 from pathlib import Path
 
 import grpc
@@ -60,6 +61,7 @@ def masked(value, also):
     }
 
 
+@cache
 def is_volatile(key, also):
     return key in also or VOLATILE.fullmatch(key)
 

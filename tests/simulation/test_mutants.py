@@ -22,7 +22,7 @@ def test_the_schedule_of_a_mutant_detects_it(name):
     assert mutant.finding in found_by_schedule(mutant)
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def product():
     """Everything that a patch could replace, as (namespace, name, value)."""
     ours = ("kvraft.", "kvraft_client.")

@@ -5,6 +5,8 @@ import threading
 from contextlib import ExitStack, contextmanager
 from itertools import count
 
+from cheap_passwords import use_cheap_passwords
+
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.cli.data.migration.access import Access
@@ -109,6 +111,7 @@ def running_store():
     async def serve():
         node = MemoryNode()
         server = Nghttp2Server(Services(node, etcd=EtcdServices), "127.0.0.1:0")
+        use_cheap_passwords(server.services)
         await server.start()
         started.append((node, server.address))
         await is_over.wait()

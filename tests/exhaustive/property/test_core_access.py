@@ -62,6 +62,7 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", IN_THE_CORE)
 def test_random_commands_detect_each_mutant(name):
     with MUTANTS[name].apply(), pytest.raises(AssertionError):

@@ -63,6 +63,7 @@ def test_the_largest_value_is_kept_compared_and_read_from_the_history():
         pair.continue_replies(Chance(pair.model.index, "replies"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name, it in MUTANTS.items() if it.schedule == COMMANDS])
 def test_random_commands_detect_each_mutant(name):
     def run():

@@ -20,6 +20,7 @@ def test_a_seed_repeats_its_run():
     assert run_seed(3, workload=ACCESS).trace == run_seed(3, workload=ACCESS).trace
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mutant", "kind"),
     [

@@ -12,19 +12,16 @@ from kvraft_chaos.simulation.runs import (
 )
 from tests.harness.releases import RELEASES, folder_of
 
-SEEDS = 4
-CHUNK = 2
-"""Seeds a test: few enough that two workers share the work evenly."""
 SEEDS_TO_DETECT = range(1, 13)
 """The goal is 500 seeds, but these are found far sooner."""
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("first", range(1, SEEDS + 1, CHUNK))
-def test_three_nodes_keep_every_promise(played, first):
-    for run in map(played, range(first, first + CHUNK)):
-        assert (run.seed, run.violations) == (run.seed, [])
-        assert run.operations > 50
+@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+def test_three_nodes_keep_every_promise(played, seed):
+    run = played(seed)
+    assert run.violations == []
+    assert run.operations > 50
 
 
 @pytest.mark.usefixtures("_whole_runs")
@@ -42,6 +39,7 @@ def test_replacing_the_nodes_of_a_release_keeps_every_promise(release):
     assert run_seed(1, released=folder_of(release)).violations == []
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_whole_runs")
 def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind():
     mutant = "upgrade_without_the_last_node"
@@ -49,6 +47,7 @@ def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind():
     assert any(run.violations for run in early)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "mutant",
     ["normalise_appends", "hold_acks_for_disk", "leader_counts_own_disk"],

@@ -60,6 +60,7 @@ def test_writes_continue_during_an_upgrade_from_the_previous_version():
     assert run.counts["etcd_results"] > 0
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize(
     ("mutant", "kind"),
