@@ -4,7 +4,7 @@
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
-SOURCES := benchmarks chaos client console docs kvraft scripts tests
+SOURCES := benchmarks chaos client console docs kvraft scripts tests conftest.py
 # `make test` runs every directory of tests/ except these. CONTRIBUTING.md explains the tiers.
 SLOW := tests/integration tests/console tests/compat tests/interop tests/frameworks tests/exhaustive
 RELEASE := tests/containers
@@ -48,11 +48,11 @@ frameworks: ## test the integrations against real web servers, PostgreSQL and wo
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/frameworks
 
-# Tracing slows the tests down, so they get a longer timeout.
+# Random input would make the coverage vary. Tracing and CI's low priority slow the tests down, hence the timeout.
 coverage: ## check that the tests cover every branch of kvraft/core
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q -n 2 --timeout 600 --hypothesis-profile ci --cov --cov-report=term \
-		tests/unit/core tests/test_transcripts.py
+	@$(BIN)/pytest -q --timeout 1200 -m "not hypothesis and not long" --cov --cov-report=term \
+		tests/unit/core tests/exhaustive/property/test_core_large.py tests/test_transcripts.py
 
 platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev

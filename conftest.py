@@ -8,6 +8,8 @@ import pytest
 from kvraft.config import SETTINGS
 from kvraft.pytest_plugin import ENDPOINTS, hide_client_variables
 
+pytest_plugins = ["tests.harness.tiers", "tests.harness.node_logs"]
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """Replace the shell's variables, before any test is imported or any process is started."""
