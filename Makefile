@@ -75,13 +75,13 @@ orders: ## pay 1,000 orders on Django, Celery, Redis and PostgreSQL while leader
 	@scripts/bootstrap.sh dev,frameworks
 	@KVRAFT_ORDERS=1000 $(BIN)/pytest -q -s tests/frameworks/test_orders.py
 
-bench: ## run the benchmarks, comparing with other stores if installed; PART="cas reads unary" selects parts
+bench: ## run the benchmarks beside etcd; PART="throughput distance" selects parts
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks $(PART)
 
-scale: ## run production-size loads beside etcd (about 3 hours); PART="watches leases" selects parts
+scale: ## run production-size loads beside etcd (several hours); PART="watches leases" selects parts
 	@scripts/bootstrap.sh dev
-	@$(BIN)/python -m benchmarks.at_scale $(PART)
+	@$(BIN)/python -m benchmarks $(or $(PART),size)
 
 protos: ## generate the stubs from protos/, and the sync client from the async one
 	@scripts/bootstrap.sh dev

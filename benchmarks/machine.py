@@ -1,11 +1,10 @@
-"""Describes the machine: processor, kernel, file system with its fsync time, and versions."""
+"""Describes the machine: its processor, its file system with the fsync time, and Python."""
 
 import os
 import platform
 import statistics
 import tempfile
 import time
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 from kvraft.node.file_system import IN_MEMORY, file_system
@@ -15,22 +14,18 @@ RECORD = b"\0" * 300
 """About the size of a log record for a write of 256 bytes."""
 
 
-def describe() -> dict[str, str]:
-    """Return the machine's hardware, software versions and fsync latency.
+def describe() -> str:
+    """Return the machine's hardware, Python version and fsync latency.
 
     The file system is that of the temporary directory, where all stores keep their data.
     """
     folder = Path(tempfile.gettempdir())
     kind = file_system(folder)
     no_disk = " (in memory, so fsync is free; set TMPDIR to a disk)" if kind in IN_MEMORY else ""
-    return {
-        "processor": _processor(),
-        "cores": str(os.cpu_count()),
-        "kernel": f"{platform.system()} {platform.release()}, {platform.machine()}",
-        "file system": f"{kind}{no_disk}, fdatasync {_fsync_ms():.2f} ms (median)",
-        "python": platform.python_version(),
-        **{name: _version(name) for name in ("grpcio", "protobuf", "pysyncobj")},
-    }
+    return (
+        f"{os.cpu_count()} cores of {_processor()}, {kind}{no_disk} with a median fdatasync of "
+        f"{_fsync_ms():.2f} ms, Python {platform.python_version()}"
+    )
 
 
 def _processor() -> str:
@@ -52,10 +47,3 @@ def _fsync_ms() -> float:
             os.fdatasync(file.fileno())
             took.append((time.perf_counter() - begun) * 1_000)
     return statistics.median(took)
-
-
-def _version(package: str) -> str:
-    try:
-        return version(package)
-    except PackageNotFoundError:
-        return "not installed"

@@ -1,13 +1,14 @@
 """`make` and `python -m` as the pages show them: targets, parts, modules and options exist."""
 
 import re
+import shlex
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import PARTS
-from benchmarks.at_scale.__main__ import PARTS as SCALE_PARTS
+from benchmarks.catalog import NAMES
+from benchmarks.options import parse
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
@@ -30,7 +31,7 @@ def test_every_target_and_part_exists() -> None:
     assert {line.split()[0] for line in shown} <= TARGETS
     for line in shown:
         parts = " ".join(re.findall(r'PART="?([\w -]+)', line)).split()
-        assert set(parts) <= set(SCALE_PARTS if line.startswith("scale") else PARTS)
+        assert set(parts) <= set(NAMES)
 
 
 # tests/interop/test_grpc_guide.py runs protoc, whose options are not in Python source.
@@ -45,3 +46,9 @@ def test_every_module_has_the_options_shown(line: str) -> None:
     text = "".join(path.read_text() for path in files)
 
     assert [word for word in words if word.startswith("--") and f'"{word}"' not in text] == []
+
+
+def test_the_benchmark_runner_accepts_every_command_shown() -> None:
+    shown = [parse(shlex.split(line, comments=True)) for line in typed("python -m benchmarks")]
+
+    assert shown

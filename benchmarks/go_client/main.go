@@ -7,7 +7,7 @@
 // and only clientv3 accepts several endpoints, which it uses in turn. In the steady workload, each
 // caller starts five puts per second.
 //
-// The program follows the protocol of client_processes.py: it prints a line when it is ready, reads
+// The program follows the protocol of python_client.py: it prints a line when it is ready, reads
 // lines with a warm-up time and a measuring time in seconds, and responds to each with one line of
 // JSON. A failed call, a failed comparison or a wrong value ends the program with status 1.
 package main

@@ -61,7 +61,7 @@ func (s kvraft) get(key []byte) []byte {
 	return entry.bytes(2)
 }
 
-// etcd uses the field numbers of benchmarks/peers/etcd.proto.
+// etcd uses the field numbers of protos/kvraft/etcd.
 type etcd struct{ *grpc.ClientConn }
 
 func (s etcd) put(key, value []byte) uint64 {

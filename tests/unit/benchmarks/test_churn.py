@@ -1,8 +1,8 @@
-"""The verdict of `benchmarks.churn`: a slow leak fails, and a node's regular cycles do not."""
+"""The verdict of the part `churn`: a slow leak fails, and a node's regular cycles do not."""
 
 import pytest
 
-from benchmarks.churn import CYCLE_MIB, SAMPLES, Usage, growth, memory_slack_mib
+from benchmarks.size.churn import CYCLE_MIB, SAMPLES, Usage, growth, memory_slack_mib
 
 VISITS = 3_600
 CYCLE_SAMPLES = 17

@@ -5,7 +5,7 @@ import asyncio
 import grpc.aio
 import pytest
 
-from benchmarks import flood
+from benchmarks.loads import flood
 from kvraft.v1 import kv_pb2
 
 CALLERS = 5

@@ -1,1 +1,0 @@
-"""The loads of `make scale`, which run on kvraft and on etcd at production size."""

@@ -1,0 +1,47 @@
+"""All parts of the benchmarks, by the names that the command line uses."""
+
+from benchmarks.size import churn, large_store, leases, overload, watches
+from benchmarks.speed import (
+    access,
+    checker,
+    distance,
+    failover,
+    growth,
+    memory,
+    mixed,
+    outage,
+    startup,
+    throughput,
+)
+
+_SPEED = {
+    "throughput": throughput.PART,
+    "contention": throughput.CONTENTION,
+    "distance": distance.PART,
+    "access": access.PART,
+    "growth": growth.PART,
+    "failover": failover.PART,
+    "startup": startup.PART,
+    "outage": outage.PART,
+    "memory": memory.PART,
+    "mixed": mixed.PART,
+    "checker": checker.PART,
+}
+_SIZE = {
+    "watches": watches.PART,
+    "leases": leases.PART,
+    "busy": leases.BUSY,
+    "overload": overload.PART,
+    "large-store": large_store.PART,
+    "churn": churn.PART,
+}
+PARTS = _SPEED | _SIZE
+"""The parts that run in rounds."""
+TESTS = {
+    "large-delete": "tests/compat/test_large_delete.py",
+    "kubernetes": "tests/compat/test_kubernetes_scale.py",
+}
+"""The parts that are long tests, which print their own figures."""
+WORK = "work"
+GROUPS = {"speed": [*_SPEED], "size": [*_SIZE, *TESTS]}
+NAMES = (*GROUPS, *PARTS, *TESTS, WORK)

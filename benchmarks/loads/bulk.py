@@ -1,0 +1,34 @@
+"""Builds a large backup file directly, because writing millions of keys to a cluster is too slow.
+
+The module runs as a child process, so that its gigabytes of heap do not stay in the measuring
+process, and so that a release gets a backup in its own format.
+"""
+
+import sys
+from pathlib import Path
+
+from benchmarks.loads.keys import VALUE, key
+from kvraft.core.commands import Entry, Put
+from kvraft.core.machine import StateMachine
+from kvraft.storage.disk import OsDisk
+from kvraft.storage.snapshots import SnapshotStore
+
+BATCH = 1000
+
+
+def _write(directory: Path, keys: int) -> str:
+    machine = StateMachine()
+    for first in range(0, keys, BATCH):
+        numbers = range(first, min(first + BATCH, keys))
+        puts = tuple(Put(key(number).encode(), bytes(bytearray(VALUE))) for number in numbers)
+        machine.apply(1 + first // BATCH, Entry(None, puts))
+    store = SnapshotStore.open(OsDisk(), str(directory / "bulk"))
+    writer = store.create(machine.index, 1, b"")
+    frozen = machine.freeze()
+    for block in frozen.blocks():
+        writer.write(block)
+    return writer.commit().path
+
+
+if __name__ == "__main__":
+    print(_write(Path(sys.argv[1]), int(sys.argv[2])))

@@ -1,1 +1,0 @@
-"""Servers and clients of the other stores that the benchmarks compare with kvraft."""

@@ -1,0 +1,1 @@
+"""The parts of `make bench`: rates, latencies and costs at moderate sizes."""

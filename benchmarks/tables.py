@@ -1,0 +1,74 @@
+"""Formats results as Markdown tables, and writes them into the performance page."""
+
+import re
+from collections.abc import Sequence
+from statistics import median, quantiles
+
+from benchmarks.part import Figure
+from benchmarks.rounds import Results
+from tests.harness.releases import ROOT
+
+PAGE = ROOT / "docs" / "performance.md"
+QUARTILE_ROUNDS = 10
+"""From this number of rounds on, a table also has the quartiles of the ratios."""
+
+
+def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    first, *others = (f"| {' | '.join(cells)} |" for cells in (head, *rows))
+    return "\n".join([first, "|---" * len(head) + "|", *others])
+
+
+def table(results: Results, columns: Sequence[str] = ()) -> str:
+    """Return a row for each figure: its values, its ratios, and the details named in `columns`."""
+    _, *others = stores = results.stores
+    has_quartiles = len(results.rounds) >= QUARTILE_ROUNDS
+    head = ["case", *stores]
+    for other in others:
+        head += [f"ratio to {other}" if others[1:] else "ratio", *["quartiles"] * has_quartiles]
+    rows = []
+    for name in results.names():
+        found = [results.figures(name, store) for store in stores]
+        cells = [name, *(_spread([each.value for each in figures]) for figures in found)]
+        for other in others:
+            ratios = results.ratios(name, other)
+            cells += [_spread(ratios), *[_quartiles(ratios)] * has_quartiles]
+        cells += [" / ".join(_detail(figures, column) for figures in found) for column in columns]
+        rows.append(cells)
+    return markdown([*head, *columns], rows)
+
+
+def _number(value: float) -> str:
+    if isinstance(value, int) or not value or abs(value) >= 10:
+        return f"{value:,.0f}"
+    return f"{value:.2f}" if abs(value) >= 0.1 else f"{value:.2g}"
+
+
+def _spread(values: Sequence[float]) -> str:
+    """Format the median and the range."""
+    if len(values) < 2:
+        return _number(values[0]) if values else "-"
+    return "{} ({} to {})".format(*(_number(pick(values)) for pick in (median, min, max)))
+
+
+def _quartiles(values: Sequence[float]) -> str:
+    if len(values) < 2:
+        return "-"
+    low, _, high = quantiles(values, method="inclusive")
+    return f"{_number(low)} to {_number(high)}"
+
+
+def _detail(figures: Sequence[Figure], name: str) -> str:
+    return _number(median(each.details[name] for each in figures)) if figures else "-"
+
+
+def published() -> list[str]:
+    """Return the parts whose results are on the page."""
+    return re.findall(r"<!-- results: (\S+) -->", PAGE.read_text())
+
+
+def publish(part: str, text: str) -> None:
+    """Replace the text between a part's markers on the page."""
+    begin, end = f"<!-- results: {part} -->", "<!-- end of results -->"
+    before, rest = PAGE.read_text().split(begin)
+    _, after = rest.split(end, 1)
+    PAGE.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}")

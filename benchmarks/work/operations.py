@@ -1,0 +1,96 @@
+"""The counted operations. Each generator runs a round per step, and yields its operation count."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Protocol
+
+from benchmarks.work.connection import Connection
+from kvraft.etcd import kv_pb2, lease_pb2, watch_pb2
+from kvraft.v1.kv_messages_pb2 import CompareAndSetRequest, CompareAndSetResponse
+
+CONNECTIONS = 32
+VALUE = b"v" * 256
+LONE_S, UNARY_S, STREAM_S = 0.002, 0.005, 0.02
+"""The virtual duration of a round."""
+TTL_S = 3600
+
+
+class Leader(Protocol):
+    def connect(self, count: int) -> list[Connection]:
+        """Open connections to the leader."""
+
+    def responses(self, clients: list[Connection], seconds: float, count: int = 1) -> list[bytes]:
+        """Advance the time in steps of `seconds`, and return `count` responses of each client."""
+
+
+def put(leader: Leader, callers: int = CONNECTIONS, seconds: float = UNARY_S) -> Iterator[int]:
+    clients = leader.connect(callers)
+    while True:
+        for number, client in enumerate(clients):
+            request = kv_pb2.PutRequest(key=b"key/%d" % number, value=VALUE)
+            client.call(b"/etcdserverpb.KV/Put", request)
+        yield len(leader.responses(clients, seconds))
+
+
+def get(leader: Leader) -> Iterator[int]:
+    next(put(leader))
+    clients = leader.connect(CONNECTIONS)
+    while True:
+        for number, client in enumerate(clients):
+            client.call(b"/etcdserverpb.KV/Range", kv_pb2.RangeRequest(key=b"key/%d" % number))
+        assert all(VALUE in each for each in leader.responses(clients, UNARY_S))
+        yield len(clients)
+
+
+def cas(leader: Leader) -> Iterator[int]:
+    clients, expected = leader.connect(CONNECTIONS), [{"absent": True}] * CONNECTIONS
+    while True:
+        for number, (client, expect) in enumerate(zip(clients, expected, strict=True)):
+            request = CompareAndSetRequest(key=b"key/%d" % number, value=VALUE, expect=expect)
+            client.call(b"/kvraft.v1.KVService/CompareAndSet", request)
+        responses = [*map(CompareAndSetResponse.FromString, leader.responses(clients, UNARY_S))]
+        assert all(each.succeeded for each in responses)
+        expected = [{"mod_revision": each.entry.mod_revision} for each in responses]
+        yield len(clients)
+
+
+def keepalive(leader: Leader, streams: int = CONNECTIONS, burst: int = 1) -> Iterator[int]:
+    clients = leader.connect(streams)
+    for client in clients * burst:
+        client.call(b"/etcdserverpb.Lease/LeaseGrant", lease_pb2.LeaseGrantRequest(TTL=TTL_S))
+    requests = [
+        lease_pb2.LeaseKeepAliveRequest(ID=lease_pb2.LeaseGrantResponse.FromString(each).ID)
+        for each in leader.responses(clients, STREAM_S, burst)
+    ]
+    for client in clients:
+        client.open_stream(b"/etcdserverpb.Lease/LeaseKeepAlive")
+    while True:
+        for number, client in enumerate(clients):
+            client.send(*requests[number::streams])
+        responses = leader.responses(clients, STREAM_S, burst)
+        assert all(lease_pb2.LeaseKeepAliveResponse.FromString(each).TTL > 0 for each in responses)
+        yield len(responses)
+
+
+def watch_event(leader: Leader) -> Iterator[int]:
+    """All connections watch one key, so an event includes a share of the put."""
+    clients = leader.connect(CONNECTIONS)
+    for client in clients:
+        client.open_stream(b"/etcdserverpb.Watch/Watch")
+        client.send(watch_pb2.WatchRequest(create_request={"key": b"key/0"}))
+    leader.responses(clients, STREAM_S)
+    for _ in put(leader, 1, STREAM_S):
+        assert all(VALUE in each for each in leader.responses(clients, STREAM_S))
+        yield len(clients)
+
+
+OPERATIONS: dict[str, tuple[Callable[[Leader], Iterator[int]], int]] = {
+    "put": (put, 10),
+    "get": (get, 10),
+    "cas": (cas, 10),
+    "lone-put": (partial(put, callers=1, seconds=LONE_S), 50),
+    "keepalive": (keepalive, 10),
+    "keepalive-burst": (partial(keepalive, streams=1, burst=100), 10),
+    "watch-event": (watch_event, 10),
+}
+"""The generator of each operation, and the number of counted rounds."""

@@ -1,0 +1,182 @@
+"""The benchmark runner, with scripted parts: rounds, ratios, tables, the page and exit statuses."""
+
+import json
+import os
+import time
+
+import pytest
+
+from benchmarks import __main__ as runner
+from benchmarks import machine, process, tables
+from benchmarks.catalog import PARTS
+from benchmarks.loads.callers import added
+from benchmarks.part import OWN, Figure, Part, Store
+from benchmarks.work import record
+from kvraft.cli.testing.closed_loop import Measured
+
+END = "<!-- end of results -->"
+PAGE = f"Before\n<!-- results: memory -->\nold\n{END}\n<!-- results: mixed -->\nother\n{END}\n"
+
+
+@pytest.fixture
+def trials():
+    return []
+
+
+@pytest.fixture
+def run(monkeypatch, tmp_path, trials):
+    """Run the part `memory`, in which each store reports the given values. None is an error."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(runner, "_stores", lambda *_: [OWN, Store("etcd")])
+    monkeypatch.setattr(machine, "describe", lambda: "M")
+    monkeypatch.setattr(tables, "PAGE", tmp_path / "page.md")
+    tables.PAGE.write_text(PAGE)
+
+    def run(own, etcd, *options, is_fault=False):
+        values = {"kvraft": iter(own), "etcd": iter(etcd)}
+
+        def measure(trial):
+            trials.append(trial)
+            if (value := next(values[trial.store.name])) is None:
+                raise RuntimeError("no leader")
+            yield Figure("rate", value, {"cost": 2 * value}, is_fault)
+
+        sizes = {"keys": (100, 1), "seconds": (9.0, 0.1)}
+        monkeypatch.setitem(PARTS, "memory", Part(measure, sizes, ("put", "get"), ("cost",)))
+        return runner.main(["memory", f"--rounds={len(own)}", *options])
+
+    return run
+
+
+def rows(text):
+    return [line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| ")]
+
+
+def test_stores_alternate_with_the_selected_cases_and_sizes(run, trials):
+    assert run([1, 1], [1, 1], "--quick", "--case=pu", "--size=keys=7") == 0
+
+    assert [each.store.name for each in trials] == ["kvraft", "etcd", "etcd", "kvraft"]
+    assert (trials[0].cases, trials[0].sizes) == (["put"], {"keys": 7, "seconds": 0.1})
+    assert tables.PAGE.read_text() == PAGE
+
+
+def test_the_page_gets_medians_ranges_and_ratios_within_rounds(run):
+    assert run([3_000, 2_000, 150], [1_000, 4_000, 100], "--write") == 0
+
+    page = tables.PAGE.read_text()
+    head, row = rows(page)
+    assert dict(zip(head, row, strict=True)) == {
+        "case": "rate",
+        "kvraft": "2,000 (150 to 3,000)",
+        "etcd": "1,000 (100 to 4,000)",
+        "ratio": "1.50 (0.50 to 3.00)",
+        "cost": "4,000 / 2,000",
+    }
+    before, after = PAGE.split("old")
+    assert (page.startswith(before), page.endswith(after), "old" in page) == (True, True, False)
+
+
+def test_many_rounds_add_quartiles(run, capsys):
+    run(range(1, 14), [2] * 13)
+
+    assert dict(zip(*rows(capsys.readouterr().out), strict=True))["quartiles"] == "2.00 to 5.00"
+
+
+def test_an_incomplete_round_is_neither_paired_nor_published(run, capsys):
+    assert run([10, 20, 30], [None, 10, 10], "--write") == 1
+
+    assert rows(capsys.readouterr().out)[1][3] == "2.50 (2.00 to 3.00)"
+    assert tables.PAGE.read_text() == PAGE
+
+
+@pytest.mark.parametrize(
+    ("own", "etcd", "status"), [(0, 0, 0), (1, 0, 1), (None, 0, 1), (0, 9, 0), (0, None, 0)]
+)
+def test_only_faults_and_errors_of_this_code_fail_a_run(run, own, etcd, status):
+    assert run([0, own, 0], [0, etcd, 0], is_fault=True) == status
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "failovr",
+        "throughput --case nothing",
+        "throughput --rounds 0",
+        "churn --size count=1",
+        "leases --size count=1.5",
+        "leases --size seconds=nan",
+        "memory --write --quick",
+        "memory --write --rounds 2",
+        "memory --functions 3",
+        "work --write --case put",
+        "kubernetes --quick",
+    ],
+)
+def test_invalid_options_are_refused(arguments):
+    with pytest.raises(SystemExit, match="2"):
+        runner.parse(arguments.split())
+
+
+def test_each_marker_on_the_page_names_a_part_and_has_an_end():
+    published = tables.published()
+
+    assert {"throughput", "distance", "large-store"} <= set(published) <= set(PARTS)
+    assert len(published) == len(set(published)) == tables.PAGE.read_text().count(END)
+
+
+@pytest.fixture
+def work(monkeypatch, tmp_path):
+    """Run the part `work` with the given count for a put."""
+    monkeypatch.setattr(record, "RECORD", tmp_path / "record.json")
+
+    def run(bytecodes, *options):
+        monkeypatch.setattr(record, "count", lambda *_: {"put": bytecodes})
+        return runner.main(["work", *options])
+
+    return run
+
+
+def test_work_may_exceed_its_record_by_five_percent(work):
+    assert work(1_000, "--write") == 0
+    assert [work(each) for each in (500, 1_050, 1_051)] == [0, 0, 1]
+
+
+def test_work_fails_without_a_record_for_this_python_and_operation(work):
+    assert work(1) == 1
+    other = {"cpython-27": {"put": 9}}
+    for records in (other, other | {record.PYTHON: {"get": 9}}):
+        record.RECORD.write_text(json.dumps(records))
+        assert work(1) == 1
+
+    work(1, "--write")
+    assert json.loads(record.RECORD.read_text()) == other | {record.PYTHON: {"put": 1}}
+
+
+def test_client_processes_count_together():
+    both = added([Measured(1.5, [1.0, 4.0]), Measured(2.5, [2.0], first_error="refused")])
+
+    assert both == Measured(2.0, [1.0, 2.0, 4.0], first_error="refused")
+
+
+def test_the_meter_divides_processor_time_by_operations(monkeypatch):
+    meter = process.Meter([1, 2, 3], leader=2, clients=[4, 5])
+    for factor in (0, 7, 8):
+        monkeypatch.setattr(process, "process_s", factor.__mul__)
+        meter.mark()
+
+    assert meter.of_each(100_000) == {process.CPU: 60, "leader µs": 20, "client µs": 90}
+
+
+def test_processor_time_and_memory_are_those_of_the_process():
+    pid = os.getpid()
+
+    assert time.process_time() <= process.process_s(pid) <= time.process_time()
+    assert 5 < process.memory_mib(pid, "VmRSS") < 10_000
+
+
+@pytest.mark.parametrize(("kind", "warned"), [("tmpfs", True), ("ext4", False)])
+def test_a_file_system_in_memory_is_reported(monkeypatch, kind, warned):
+    monkeypatch.setattr(machine, "file_system", lambda _: kind)
+    monkeypatch.setattr(machine, "FSYNCS", 1)
+
+    assert ("TMPDIR" in machine.describe()) is warned
