@@ -21,7 +21,7 @@ tests/unit/client/test_client_threads_of_grpc.py
 tests/unit/client/test_client_watch.py
 tests/unit/frontends/grpc/test_server.py
 tests/unit/frontends/http/test_calls.py
-tests/unit/frontends/http/test_connection.py
+tests/exhaustive/frontends/test_http_connection.py
 tests/unit/frontends/http/test_metrics.py
 tests/unit/cli/test_cli_conditions.py
 tests/unit/cli/test_cli_help.py

@@ -8,7 +8,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 # How long an example took says more of the machine than of our code.
-settings.register_profile("default", deadline=None, suppress_health_check=(HealthCheck.too_slow,))
+# If the variable CI is set, Hypothesis uses its own profile instead, with 100 examples.
+settings.register_profile(
+    "default", max_examples=25, deadline=None, suppress_health_check=(HealthCheck.too_slow,)
+)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # by a shell's &; programs would inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -16,7 +16,7 @@ INSTRUMENTED = [Path(sys.executable).with_name("opentelemetry-instrument"), sys.
 LIMIT_S = 120
 CALLS = ["lock.acquire", "watch", "update", "lock.release", "get"]
 CLIENT_TESTS = (
-    "tests/unit/client/test_client_cluster_name.py",
+    "tests/exhaustive/client/test_client_cluster_name.py",
     "tests/unit/client/test_client_network.py",
     "tests/unit/client/test_client_pipeline_replies.py",
     "tests/unit/client/test_client_watch.py",

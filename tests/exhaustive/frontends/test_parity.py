@@ -29,6 +29,7 @@ from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.status import too_large_unpacked
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -333,9 +334,7 @@ async def test_a_deadline_that_passes(pair: Pair, seconds: float) -> None:
     async def call(wire: Wire) -> Seen:
         wire.node.hold = True
         seen = await called(wire, PUT, valid(PUT), timeout=seconds)
-        async with asyncio.timeout(20):
-            while wire.server.services.unary_calls.count:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: not wire.server.services.unary_calls.count)
         return seen
 
     for seen in await pair.each(call):  # the details come from the client's own library

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from kvraft_client import AsyncClient, Client, FenceRequired, InvalidRequest
-from tests.harness.waiting import until
+from tests.harness.waiting import eventually, until
 
 
 @pytest.fixture
@@ -74,8 +74,7 @@ def test_a_task_announces_its_key(kvraft_store, caplog):
         async with AsyncClient(kvraft_store.endpoints) as kv:
             async with kv.announce("k", "up", ttl=60.0):
                 kvraft_store.end_lease((await kv.get("k")).lease_id)
-                while "announced again" not in caplog.text:
-                    await asyncio.sleep(0.01)
+                await eventually(lambda: "announced again" in caplog.text)
             assert [each async for each in kv.leases.list()] == []
 
     asyncio.run(asyncio.wait_for(main(), 20))

@@ -17,7 +17,7 @@ from kvraft_client import (
     OutcomeUnknown,
     Unreachable,
 )
-from tests.harness.waiting import until
+from tests.harness.waiting import eventually, until
 
 
 def test_many_threads_share_one_client(start):
@@ -76,8 +76,7 @@ def test_closing_an_async_client_during_a_mutation_leaves_it_unknown(start):
     async def main():
         kv = AsyncClient(node.endpoint)
         call = asyncio.ensure_future(kv.put("k", "v"))
-        while not node.named("Put"):
-            await asyncio.sleep(0.005)
+        await eventually(lambda: node.named("Put"))
         await kv.close()
         with pytest.raises(OutcomeUnknown):
             await call
@@ -93,8 +92,7 @@ def test_cancelling_a_task_cancels_its_call(start):
     async def main():
         async with AsyncClient(node.endpoint) as kv:
             call = asyncio.ensure_future(kv.put("k", "v"))
-            while not node.named("Put"):
-                await asyncio.sleep(0.005)
+            await eventually(lambda: node.named("Put"))
             call.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await call

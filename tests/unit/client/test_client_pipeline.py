@@ -13,7 +13,7 @@ from kvraft_client import AsyncClient, Client, NotApplied, OutcomeUnknown, actio
 from kvraft_client._backends import aio, threads
 from kvraft_client.config import ClientConfig
 from kvraft_client.rpc import GET
-from tests.harness.waiting import own_time, until
+from tests.harness.waiting import eventually, own_time, until
 
 Code = grpc.StatusCode
 
@@ -29,8 +29,7 @@ def hold(event):
 
 async def arrived(node, method, count):
     """Return once so many calls have come."""
-    while len(node.named(method)) < count:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: len(node.named(method)) >= count)
 
 
 @pytest.fixture

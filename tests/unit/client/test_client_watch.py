@@ -18,7 +18,7 @@ from kvraft_client import (
     NoQuorum,
 )
 from kvraft_client.policy.progress import WatchPosition
-from tests.harness.waiting import own_time, until
+from tests.harness.waiting import eventually, own_time, until
 
 Code = grpc.StatusCode
 
@@ -238,8 +238,7 @@ def test_a_watch_that_a_task_drops_ends_at_the_node(start):
             await kv.put("k", "v")
             async for _ in kv.watch("k", start_revision=2):
                 break
-            while node.watchers:
-                await asyncio.sleep(0.01)
+            await eventually(lambda: not node.watchers)
 
     asyncio.run(asyncio.wait_for(main(), 10))
 

@@ -11,6 +11,7 @@ from grpc_wire import Wire
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.v1 import kv_pb2
+from tests.harness.waiting import eventually
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
 CALLERS = 64
@@ -30,9 +31,7 @@ async def test_a_call_cancelled_by_its_client_is_removed(wire: Wire) -> None:
     assert in_progress.count == CALLERS
     for call in calling:
         call.cancel()
-    async with asyncio.timeout(10):
-        while in_progress.count:
-            await asyncio.sleep(0.001)
+    await eventually(lambda: not in_progress.count)
 
 
 class TestWithRoomForFour:

@@ -15,6 +15,7 @@ from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -253,8 +254,7 @@ async def test_a_disconnected_client_leaves_nothing_behind(
     await node.until_held(1)
     assert len(wire.server.services.pipelines.open) == 1
     pipe.call.cancel()
-    while wire.server.services.pipelines.open:
-        await asyncio.sleep(0.01)
+    await eventually(lambda: not wire.server.services.pipelines.open)
     node.release()
 
 

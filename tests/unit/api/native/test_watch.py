@@ -17,6 +17,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import WatchHub
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -211,8 +212,7 @@ async def test_a_cancelled_watch_is_removed(wire: Wire) -> None:
     watching = await Watching.begin(wire, key=b"k")
     assert len(wire.node.watches) == 1
     watching.call.cancel()
-    while len(wire.node.watches):
-        await asyncio.sleep(0.01)
+    await eventually(lambda: len(wire.node.watches) == 0)
     await put(wire, b"k")
 
 

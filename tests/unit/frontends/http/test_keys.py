@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvraft.core.commands import Put
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -373,8 +374,7 @@ async def test_a_page_is_limited_to_a_million_bytes(http):
 async def test_a_long_poll_answers_at_the_change(http):
     http.node.apply(Put(b"a", b"1"))
     asking = asyncio.create_task(http.ask("GET", "/v1/kv/a?wait=20s", If_None_Match='"2"'))
-    while not http.node.watches:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: http.node.watches)
     http.node.apply(Put(b"b", b""))
     http.node.apply(Put(b"a", b"2"))
     told = await asking
@@ -402,16 +402,14 @@ async def test_a_long_poll_with_the_tag_of_an_absent_key_waits_until_it_comes(ht
     told = await http.ask("GET", "/v1/kv/a?wait=50ms", If_None_Match='"0"')
     assert (told.status, told.tag) == (304, '"0"')
     asking = asyncio.create_task(http.ask("GET", "/v1/kv/a?wait=20s", If_None_Match='W/"0-gzip"'))
-    while not http.node.watches:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: http.node.watches)
     http.node.apply(Put(b"a", b"1"))
     assert (await asking).body == b"1"
 
 
 async def test_a_long_poll_waits_for_a_key_to_come_and_go(http):
     asking = asyncio.create_task(http.ask("GET", "/v1/kv/a?wait=20s&after=1"))
-    while not http.node.watches:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: http.node.watches)
     http.node.apply(Put(b"a", b"1"))
     assert (await asking).body == b"1"
 
@@ -440,9 +438,7 @@ async def test_the_shorter_of_two_times_counts(http):
 async def test_a_client_that_goes_away_waits_no_longer(http):
     _, writer = await http.open()
     writer.write(f"GET /v1/kv/a?wait=60s&after=1 HTTP/1.1\r\nHost: {http.address}\r\n\r\n".encode())
-    while not http.node.watches:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: http.node.watches)
     writer.transport.abort()
     await close(writer)
-    while http.node.watches:
-        await asyncio.sleep(0.005)
+    await eventually(lambda: not http.node.watches)

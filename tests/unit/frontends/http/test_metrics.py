@@ -28,6 +28,7 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.watches import Kind as Watched
 from kvraft.replica.watches import WatchSpec
 from kvraft.v1 import kv_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 OPENMETRICS = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5"
@@ -288,8 +289,7 @@ async def test_a_client_that_does_not_wait_is_counted(http, wire):
         call = wire.kv.Put(kv_pb2.PutRequest(key=b"a"))
         await http.node.until_held(1)
         call.cancel()
-        while http.grpc.services.unary_calls.count:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: not http.grpc.services.unary_calls.count)
 
     assert await growth(http, ask) == {("KVService/Put", "UNANSWERED"): 1}
 

@@ -13,6 +13,7 @@ from http_node import HttpNode, close, serving
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.net import client_listener, tls
 from kvraft.net.tls import Certificates, TlsFiles
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -67,11 +68,9 @@ async def test_a_client_that_leaves_is_no_warning(tmp_path, caplog):
         _, writer = await asyncio.open_connection(
             host, int(port), ssl=client_of(authority), server_hostname="localhost"
         )
-        while not http.http._connections:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: http.http._connections)
         await close(writer)
-        while http.http._connections:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: not http.http._connections)
     assert not caplog.records
 
 
@@ -215,6 +214,5 @@ async def test_a_connection_that_closes_is_no_error(tmp_path, caplog):
     async with serving(tls=Certificates(files.paths)) as http:
         for _ in range(5):
             assert await is_let_in(http.address, client_of(authority))
-        while http.http._connections:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: not http.http._connections)
     assert not caplog.records

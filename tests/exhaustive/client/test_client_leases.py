@@ -27,7 +27,7 @@ from kvraft_client._backends import threads
 from kvraft_client._sync.leases import Lease
 from kvraft_client.conditions import exists
 from kvraft_client.environment import boot_time
-from tests.harness.waiting import own_time, until
+from tests.harness.waiting import eventually, own_time, until
 
 GONE = deny(grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")
 
@@ -93,8 +93,7 @@ def test_an_async_lease_is_granted_kept_and_revoked(start):
                 async with asyncio.timeout(10):
                     for _ in range(3):  # longer than the TTL
                         clock.ahead_s += 25.0
-                        while lease.remaining_s < 50:
-                            await asyncio.sleep(0.005)
+                        await eventually(lambda: lease.remaining_s >= 50)
                 lease.check()
 
                 assert lease.state is LeaseState.SAFE
@@ -289,9 +288,7 @@ async def test_leases_that_are_due_soon_are_renewed_together(start):
             await each.__aenter__()
             now[0] += 0.001
         now[0] += 3.0
-        async with asyncio.timeout(30):
-            while len(node.named("KeepAlive")) < len(leases):
-                await asyncio.sleep(0.005)
+        await eventually(lambda: len(node.named("KeepAlive")) >= len(leases))
 
         told = kv.metrics()
         renewals = told.attempts - told.mutations - told.sessions
@@ -338,9 +335,7 @@ async def test_a_lease_taken_while_the_event_loop_ends_is_renewed(start):
     node = start()
     async with AsyncClient(node.endpoint) as kv:
         first = await kv.lease(ttl=60.0).__aenter__()
-        async with asyncio.timeout(10):
-            while not node.named("KeepAlive"):
-                await asyncio.sleep(0.005)
+        await eventually(lambda: node.named("KeepAlive"))
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
         for each in tasks:
             if "lease" in each.get_name():
@@ -349,8 +344,7 @@ async def test_a_lease_taken_while_the_event_loop_ends_is_renewed(start):
 
         async with kv.lease(ttl=60.0) as later, asyncio.timeout(10):
             renewed = len(node.named("KeepAlive"))
-            while len(node.named("KeepAlive")) < renewed + 4:
-                await asyncio.sleep(0.005)
+            await eventually(lambda: len(node.named("KeepAlive")) >= renewed + 4)
         assert not first.lost.is_set() or later.id != first.id
 
 

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from kvraft.core.commands import Put
 from kvraft.frontends.http.connection import HttpLimits
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -133,8 +134,7 @@ async def test_a_body_is_asked_for_at_once():
 async def test_connections_are_limited_and_the_log_says_so_once(caplog):
     async with serving(HttpLimits(connections=2)) as http:
         others = [await http.open() for _ in range(2)]
-        while len(http.http._connections) < 2:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: len(http.http._connections) >= 2)
         for _ in range(2):
             with pytest.raises((ConnectionError, h11.RemoteProtocolError)):
                 await http.ask("GET", "/livez")
@@ -158,8 +158,7 @@ async def test_a_client_that_does_not_read_is_dropped():
             http.node.apply(Put(b"big", bytes([number]) * 1_000_000))
         _, writer = await http.open()
         writer.write(b"GET /v1/watch?after=1 HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        while not http.node.watches:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: http.node.watches)
         while http.node.watches:  # until it was dropped
             await asyncio.sleep(0.01)
         await close(writer)
@@ -172,8 +171,7 @@ async def test_answers_wait_for_a_client_that_reads_slowly():
         _, writer = await http.open()
         writer.write(GET.replace(b"/livez", b"/v1/kv/big") * 100)
         held = 0
-        while not http.http._connections:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: http.http._connections)
         while http.http._connections:  # until it was dropped
             held = max(
                 held, *(each._transport.get_write_buffer_size() for each in http.http._connections)
@@ -188,8 +186,7 @@ async def test_a_slow_client_gets_all_that_it_reads(closes):
     async with serving(QUICK) as http:
         http.node.apply(Put(b"big", b"v" * 1_000_000))
         reader, writer = await http.open()
-        while not http.http._connections:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: http.http._connections)
         (connection,) = http.http._connections
         for end in (writer, connection._transport):  # so that little waits in the system
             for size in (socket.SO_SNDBUF, socket.SO_RCVBUF):
