@@ -103,6 +103,8 @@ class RunRecord:
     """The names of the function parameters and model fields that this record's hashes cover.
     Releases up to 0.4.0 do not store the names.
     """
+    permanent: bool = False
+    """Whether the run was started with `keep=None`, so that settling it must not set an expiry."""
 
     @property
     def is_kept(self) -> bool:

@@ -14,7 +14,7 @@ const EVERY_MS = 3000;
 const PAGE = 50;
 const RECORDS = "kvraft/once/";
 const ALL_RECORDS = ofPrefix(bytesOf(RECORDS));
-/** How long the store keeps the record of a resolved run, as with `kvraft runs`. */
+/** How long the store keeps the record of a resolved run that is not permanent, as with `kvraft runs`. */
 const KEEP_MS = 86_400_000;
 
 export function runs(view, _given, signal) {
@@ -173,7 +173,9 @@ function repeat(run) {
 async function resolve({ entry, fence }, members, waiting) {
   const parts = [equals(entry.key, "TARGET_MOD_REVISION", entry.modRevision)];
   if (fence) parts.push({ not: equals(fence.lock, "TARGET_FENCE", fence.token) });
-  const put = { key: entry.key, value: toBase64(bytesOf(objectOf(members))), ttlMs: KEEP_MS };
+  const put = { key: entry.key, value: toBase64(bytesOf(objectOf(members))) };
+  const isPermanent = members.get("permanent") === "true" && members.get("state") === '"done"';
+  if (!isPermanent) put.ttlMs = KEEP_MS;
   const { succeeded } = await mutate("KVService/Txn", { condition: { all: { parts } }, then: [{ put }] }, waiting);
   if (!succeeded) throw new Problem({ detail: "the run has just finished, started again or been resolved" });
 }

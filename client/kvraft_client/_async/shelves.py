@@ -1,14 +1,13 @@
 """A pool of leases that expire the stored results of idempotent calls. Many results share one
-lease, because the store allows far fewer leases than keys.
+lease, because each lease takes memory and counts towards its user's quota.
 """
 
-from contextlib import suppress
 from dataclasses import dataclass
 
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._backends import aio as backend
-from kvraft_client.environment import boot_time
-from kvraft_client.errors import KvraftError, LeaseNotFound, Unavailable
+from kvraft_client.errors import InvalidRequest, LeaseNotFound, PermissionDenied, Unavailable
+from kvraft_client.values import LeaseGrant
 
 SHARED_FROM_S = 3_600.0
 """Stored results that are kept for at least this many seconds share leases. Other results get an
@@ -18,19 +17,26 @@ KEYS = 1_000
 """Maximum number of keys on one shared lease. The number is limited because the store deletes all
 of a lease's keys in one step when the lease expires.
 """
-FILLED_FOR = 0.01
-"""A shared lease accepts new keys only for this fraction of its TTL after its creation.
-
-The next result with the same retention gets a new lease, and renews the old one once. If no such
-result follows, the newest keys of the old lease expire early by up to this fraction.
+MARGIN = 0.01
+"""A shared lease's TTL exceeds the retention period of its results by this fraction."""
+FILLED_FOR = MARGIN / 2
+"""A shared lease accepts new keys for this fraction of the retention period. The rest of the margin
+covers the time to write the last key.
+"""
+PRECISION_S = 1.0
+"""If the store's maximum TTL leaves no room for the margin, a lease is renewed before it gets a new
+key, unless it was renewed within this time. Renewing for every key would limit a thread to 50
+results a second, because nodes batch keepalives.
 """
 
 
 @dataclass(slots=True)
 class _SharedLease:
     lease_id: int
-    until: float
-    left: int = KEYS
+    filled_until: float
+    expires_at: float
+    """The earliest time, on the client's clock, at which the store can expire the lease."""
+    left: int
 
 
 class AsyncLeasePool:
@@ -42,28 +48,16 @@ class AsyncLeasePool:
     def __init__(self, kv: AsyncClient) -> None:
         self._kv, self._gate = kv, backend.TimedLock()
         self._current: dict[float, _SharedLease] = {}
+        self._without_margin: set[float] = set()
+        """The retention periods for which the store has refused a TTL with the margin."""
 
     async def lease_for(self, keep: float) -> int:
-        """Return the ID of a shared lease for a new key that should expire after `keep` seconds."""
-        if not await self._gate.acquire(keep):
-            raise Unavailable(
-                "cannot store the call's result: timed out while obtaining a lease for the "
-                "result's expiry"
-            )
-        try:
-            full = self._current.get(keep)
-            if full is not None and full.left > 0 and boot_time() < full.until:
-                full.left -= 1
-                return full.lease_id
-            lease_id = (await self._kv.leases.grant(keep)).lease_id
-            until = boot_time() + keep * FILLED_FOR
-            self._current[keep] = _SharedLease(lease_id, until, KEYS - 1)
-            if full is not None:
-                with suppress(KvraftError):
-                    await self._kv.leases.keep_alive(full.lease_id)
-            return lease_id
-        finally:
-            self._gate.release()
+        """Return the ID of a shared lease for a new key that must last for `keep` seconds."""
+        needed_until = self._now() + keep - PRECISION_S
+        while True:
+            lease = await self._reserve(keep)
+            if lease.expires_at >= needed_until or await self._renew(lease):
+                return lease.lease_id
 
     async def has(self, lease_id: int) -> bool:
         """Return whether a lease still exists in the store. If the lease is gone, for example after
@@ -77,3 +71,46 @@ class AsyncLeasePool:
             }
             return False
         return True
+
+    async def _reserve(self, keep: float) -> _SharedLease:
+        """Reserve room for one key on the current lease, or on a new lease."""
+        if not await self._gate.acquire(keep):
+            raise Unavailable(
+                "cannot store the call's result: timed out while obtaining a lease for the "
+                "result's expiry"
+            )
+        try:
+            lease, now = self._current.get(keep), self._now()
+            if lease is None or lease.left <= 0 or now >= lease.filled_until:
+                granted = await self._grant(keep)
+                lease = self._current[keep] = _SharedLease(
+                    granted.lease_id, now + keep * FILLED_FOR, now + granted.ttl_ms / 1_000, KEYS
+                )
+            lease.left -= 1
+            return lease
+        finally:
+            self._gate.release()
+
+    async def _grant(self, keep: float) -> LeaseGrant:
+        if keep not in self._without_margin:
+            try:
+                return await self._kv.leases.grant(keep * (1 + MARGIN))
+            except InvalidRequest as error:
+                if error.reason != "TTL_OUT_OF_RANGE":
+                    raise
+                self._without_margin.add(keep)
+        return await self._kv.leases.grant(keep)
+
+    async def _renew(self, lease: _SharedLease) -> bool:
+        """Renew a lease. If the store refuses, close the lease to new keys and return False."""
+        sent_at = self._now()
+        try:
+            renewed = await self._kv.leases.keep_alive(lease.lease_id)
+        except (LeaseNotFound, PermissionDenied):
+            lease.left = 0
+            return False
+        lease.expires_at = sent_at + renewed.ttl_ms / 1_000
+        return True
+
+    def _now(self) -> float:
+        return self._kv._caller.now()  # noqa: SLF001 - the same package
