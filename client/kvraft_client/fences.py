@@ -65,6 +65,11 @@ sequence of these.
 """
 
 
+def label_of(names: tuple[bytes, ...]) -> str:
+    """Return lock names as text, for messages."""
+    return ", ".join(repr(name.decode(errors="backslashreplace")) for name in names)
+
+
 def as_lock_name(name: Data) -> bytes:
     """Encode a lock name, and reject an empty name."""
     encoded = as_bytes("the name of a lock", name)

@@ -15,7 +15,7 @@ from kvraft_chaos.checkers.store_log import (
 )
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event
-from kvraft_client.policy.progress import ATTACH_MARGIN_S, ATTACH_S, LeaseClock
+from kvraft_client.policy.progress import ATTACH_S, LeaseClock
 
 # -- Exclusion and tokens, as clients observed them
 # The mutual exclusion check uses only the periods in which a client certainly held a lock. Such a
@@ -27,7 +27,7 @@ from kvraft_client.policy.progress import ATTACH_MARGIN_S, ATTACH_S, LeaseClock
 EXCLUSION, TOKENS = "one holder", "tokens"
 MS = 1_000_000
 SECOND = 1_000 * MS
-UNCONFIRMED_NS = int((ATTACH_S - ATTACH_MARGIN_S) * SECOND)
+UNCONFIRMED_NS = int(LeaseClock(ATTACH_S, 0.0).deadline * SECOND)
 """Time for which a client may rely on a newly granted lock before confirming that it has received
 the lock. The store revokes the lock if the confirmation does not arrive in time.
 """

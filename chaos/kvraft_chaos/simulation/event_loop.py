@@ -26,6 +26,8 @@ class SimulatedLoop:
         self._now, self._after, self._report = now, after, report
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._is_over = False
+        self.after_callback: Callable[[], object] | None = None
+        """Called after each callback, so that a test can inject a fault at an exact point."""
         self._backlog: list[asyncio.Handle] | None = None
         """Callbacks that became due while the process was paused. None while the process is
         running.
@@ -147,3 +149,5 @@ class SimulatedLoop:
             self._backlog.append(handle)
         elif not (self._is_over or handle.cancelled()):
             self.run(handle._run)  # noqa: SLF001
+            if self.after_callback is not None:
+                self.after_callback()

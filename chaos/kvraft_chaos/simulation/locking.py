@@ -267,7 +267,7 @@ class LockHolder:
                 return None
             if said is not None:
                 self._keep_own(command, said, begun)
-                step = policy.answered(_word(said), begun, self._now())
+                step = policy.answered(_word(said), self._now())
                 if step is Step.HOLD:
                     tokens = tuple(each.token for each in said.fences)
                     self._model.check_tokens(command.key, tokens)
@@ -305,7 +305,7 @@ class LockHolder:
             said is None or said.standing is LockRequestState.QUEUED
         ):
             if said is not None:
-                policy.answered(_word(said), begun, self._now())
+                policy.answered(_word(said), self._now())
                 self._keep_own(command, said, begun)
             if self._now() >= until:
                 await self.process.ask(node, hanging_up(command), ATTEMPT_S)

@@ -1,17 +1,19 @@
 """Acquires and releases locks, and resumes a lock request after a broken stream."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from itertools import count
+from math import inf
 from typing import Any, ClassVar
 from weakref import WeakValueDictionary
 
 import grpc
 
 from kvraft.v1 import lock_pb2
-from kvraft_client._async.caller import AttemptError, Caller
+from kvraft_client._async.caller import Answered, AttemptError, Caller, Result
 from kvraft_client._async.leases import AsyncLease, LeaseKeeper
+from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._backends import aio as backend
 from kvraft_client.config import CLOSE_TIMEOUT_S
 from kvraft_client.errors import (
@@ -21,19 +23,24 @@ from kvraft_client.errors import (
     Deadlock,
     KvraftError,
     LeaseNotFound,
+    LockNotFound,
     LockTimeout,
+    LockWithdrawn,
     NotApplied,
     OutcomeUnknown,
+    error_for,
+    is_outage,
     not_had,
 )
+from kvraft_client.fences import label_of
 from kvraft_client.policy.progress import (
     LOCK_WAIT_RETRY,
     OUTAGE_S,
+    OUTAGE_WARNING_S,
     Acquisition,
     Granted,
     LeaseState,
     LockRequestState,
-    Phase,
     Queued,
     ReleaseBackoff,
     Step,
@@ -159,6 +166,10 @@ class PendingReleases:
 
 KEY_BYTES = 16
 """Length in bytes of the random ID by which the store recognises a retried lock request."""
+WITHDRAWAL_S = 0.5
+"""Maximum time for which a withdrawn waiter waits until the store has removed its request. After
+that, the removal continues in the background.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +196,7 @@ class LockOptions:
     @property
     def label(self) -> str:
         """The lock's names, for error messages."""
-        return ", ".join(repr(name.decode(errors="backslashreplace")) for name in self.names)
+        return label_of(self.names)
 
 
 class LockAcquirer:
@@ -200,10 +211,11 @@ class LockAcquirer:
         keeper: LeaseKeeper,
         releases: PendingReleases,
         wanted: LockOptions,
+        wait: LockWait,
     ) -> None:
         """Prepare the acquisition. The `wait` time starts now."""
         self._caller, self._keeper, self._releases = caller, keeper, releases
-        self._options = wanted
+        self._options, self._wait = wanted, wait
         self.policy = Acquisition(
             caller.now(),
             wait_s=wanted.wait_s,
@@ -218,9 +230,11 @@ class LockAcquirer:
         that runs the block will release the lock.
         """
         self.own_lease: AsyncLease | None = None
-        self.confirmed_at: float | None = None
+        self.owner = b""
         self._request = lock_pb2.AcquireRequest()
-        self._sends = self._streams = 0
+        self._sends = 0
+        self._streams = 0
+        """The number of attempts that may have delivered the current request to the store."""
         self._asked_at = 0.0
         self._sent_at = 0.0
         self._address = ""
@@ -230,21 +244,26 @@ class LockAcquirer:
 
     async def run(self, owner: bytes) -> Granted:
         """Acquire the lock and return the grant. After any exception, the lock is not held."""
-        runs = 0
+        self.owner, runs = owner, 0
         has_settled = False
         while True:
             releasing = self._releases.are_open
             try:
-                step = await self._request_once(owner)
+                step = await self._request_once()
+            except LockWithdrawn:
+                await self._releases.settled(WITHDRAWAL_S)
+                raise
             except AlreadyHeld as error:
-                # This client may still hold the lock from an earlier acquisition, whose release is
-                # being retried in the background.
-                if has_settled or not releasing:
+                if self._wait.is_endless and not self._is_held_by_owner():
+                    # The store still has a lock that this owner lost or gave up in an outage.
+                    await self._wait.retry_after(error)
+                elif has_settled or not releasing:
                     if who := self.taker.stands_still():
                         error.args = (f"{error}; the holder is either this task or {who}",)
                     raise
-                has_settled = await self._releases.settled(self._options.patience_s)
-                if not has_settled:
+                # This client may still hold the lock from an earlier acquisition, whose release is
+                # being retried in the background.
+                elif not (has_settled := await self._releases.settled(self._options.patience_s)):
                     raise
                 step = Step.ASK_AGAIN
             if step is Step.HOLD and self.granted is not None:
@@ -253,7 +272,7 @@ class LockAcquirer:
             if step is Step.TIMED_OUT or not self.policy.may_ask_again(now):
                 raise self._timeout()
             runs += 1
-            await backend.sleep(conflict_pause(runs, self._caller.uniform()))
+            await self._wait.sleep(conflict_pause(runs, self._caller.uniform()))
             self.policy.asks_again(self._caller.now())
 
     @property
@@ -261,19 +280,22 @@ class LockAcquirer:
         """The ID of the cluster that receives the lock request."""
         return self._caller.cluster_id
 
-    def renewed_at(self) -> float | None:
-        """Return when the client sent its last successful keepalive for this lock.
+    def holds_for(self, owner: bytes, names: Sequence[bytes]) -> bool:
+        """Return whether this acquisition holds any of the named locks for an owner."""
+        is_same = owner == self.owner and not set(names).isdisjoint(self._options.names)
+        return is_same and self.policy.is_held and not self._is_lease_lost()
 
-        The keepalive is a lease renewal if the lock has its own lease. Otherwise, it is the request
-        that confirms to the store that the client has received the lock.
-        """
-        return self.confirmed_at if self.own_lease is None else self.own_lease.renewed_at
+    def _is_held_by_owner(self) -> bool:
+        """Return whether the owner holds a requested lock through any client of this process."""
+        others = (reference() for reference in self._granted.valuerefs())
+        names = self._options.names
+        return any(each is not None and each.holds_for(self.owner, names) for each in others)
 
-    async def _request_once(self, owner: bytes) -> Step:
+    async def _request_once(self) -> Step:
         self.key, self._sends, self._streams = self._caller.config.random.randbytes(KEY_BYTES), 0, 0
         self.own_lease, self._asked_at = None, self._caller.now()
         self._replies = None
-        self._request = self._made(owner)
+        self._request = self._made()
         try:
             step = await self._ask()
             if step is Step.FOLLOW:
@@ -284,10 +306,9 @@ class LockAcquirer:
             if step is Step.ASK_AGAIN:
                 await self._give_up()
         except BaseException as error:
-            asked_once = self._sends == 1 and self.policy.phase is Phase.ASKING
-            if not (isinstance(error, NotApplied) and asked_once):
+            if self._streams or self._sends > 1 or not isinstance(error, NotApplied):
                 # Cancel the lock request, which may be queued in the store or still in transit.
-                self.withdraw()
+                self.cancel()
             self._abandon()
             raise
         if step is not Step.HOLD:
@@ -300,14 +321,14 @@ class LockAcquirer:
             )
         return step
 
-    def _made(self, owner: bytes) -> lock_pb2.AcquireRequest:
+    def _made(self) -> lock_pb2.AcquireRequest:
         wanted = self._options
         return lock_pb2.AcquireRequest(
             key=self.key,
             names=wanted.names,
             mode=wanted.mode,
             capacity=wanted.capacity,
-            owner=owner,
+            owner=self.owner,
             max_hold_ms=wanted.max_hold_ms,
             lease_id=as_int64("lease", id_of(wanted.lease)),
             ttl_ms=round(wanted.ttl_s * 1_000) if wanted.lease is None else None,
@@ -317,40 +338,69 @@ class LockAcquirer:
         """Send the lock request and read the first response, which is the grant if the lock is
         free.
         """
-
-        async def send(channel: backend.Channel, left_s: float) -> lock_pb2.AcquireResponse | None:
-            self._update_wait()
-            self._sends += 1
-            try:
-                replies = channel.replies(ACQUIRE, self._request, left_s)
-            except NoPipeline:
-                return None
-            try:
-                response: lock_pb2.AcquireResponse = await replies.read()
-            except NoPipeline:
-                return None
-            except BaseException as error:
-                replies.cancel()
-                if not (isinstance(error, CallFailed) and _had_no_effect(error, channel.address)):
-                    self._streams += 1
-                raise
-            self._streams += 1
-            self._replies = replies if replies.goes_on else None
-            self._address = channel.address
-            return response
-
+        sent_before = inf
         try:
-            answer = await self._caller.run(Effect.IDENTIFIED, send, timeout=self._limit_s())
-        except OutcomeUnknown as error:
-            raise not_had(error) from error
+            while not (answer := await self._call(Effect.IDENTIFIED, self._send, self._limit_s())):
+                # The request keeps its ID, so its lease may date from the call that has failed.
+                if self._streams:
+                    sent_before = self._asked_at
+                self.policy.asks_again(self._caller.now())
         except LeaseNotFound:
             if self._options.shared_lease is not None:
                 self._options.shared_lease.ended()
             raise
-        self._sent_at = answer.sent_at
+        self._sent_at = min(answer.sent_at, sent_before)
         if answer.result is None:
             return Step.FOLLOW
-        return self._take(lock_state_from(answer.result), answer.sent_at)
+        return self._take(lock_state_from(answer.result), self._sent_at)
+
+    async def _send(
+        self, channel: backend.Channel, left_s: float
+    ) -> lock_pb2.AcquireResponse | None:
+        """Make one attempt. Return None if the node cannot multiplex calls."""
+        self._update_wait()
+        self._sends += 1
+        try:
+            replies = channel.replies(ACQUIRE, self._request, left_s)
+        except NoPipeline:
+            return None
+        try:
+            self._wait.wake_with(replies.interrupt)
+            response: lock_pb2.AcquireResponse = await replies.read()
+        except NoPipeline:
+            return None
+        except BaseException as error:
+            replies.cancel()
+            if not (isinstance(error, CallFailed) and _had_no_effect(error, channel.address)):
+                self._streams += 1
+            if isinstance(error, CallFailed):
+                self._wait.check()  # A withdrawal is not a failure of the endpoint.
+            raise
+        self._streams += 1
+        self._replies = replies if replies.goes_on else None
+        self._address = channel.address
+        return response
+
+    async def _call(
+        self,
+        effect: Effect,
+        send: Callable[[backend.Channel, float], Awaitable[Result]],
+        limit_s: float | None,
+    ) -> Answered[Result] | None:
+        """Make one call with the usual retries. Return None if the call has failed in an outage,
+        and should be repeated.
+        """
+        wait = self._wait
+        try:
+            return await self._caller.run(effect, send, timeout=limit_s, interrupt=wait.check)
+        except KvraftError as error:
+            goes_on = wait.is_endless or self.policy.outlasts_outage(self._caller.now())
+            if goes_on and is_outage(error):
+                await wait.retry_after(error)
+                return None
+            if isinstance(error, OutcomeUnknown):
+                raise not_had(error) from error
+            raise
 
     def _update_wait(self) -> None:
         wait_ms = self.policy.wait_ms(self._caller.now())
@@ -358,12 +408,13 @@ class LockAcquirer:
             self._request.wait_ms = wait_ms
 
     def _take(self, standing: LockRequestState, sent_at: float) -> Step:
+        self._wait.log_recovery()
         if isinstance(standing, Queued | Granted) and not self._adopt(standing.lease_id, sent_at):
             return Step.ASK_AGAIN
         if isinstance(standing, Granted):
             self.granted = standing
             self._granted.update({(self.cluster_id, token): self for _, token in standing.fences})
-        step = self.policy.answered(standing, sent_at, self._caller.now())
+        step = self.policy.answered(standing, self._caller.now())
         if isinstance(standing, Queued) and self._options.wait_s is None:
             self._check_holders(standing.holders)
         return step
@@ -404,9 +455,12 @@ class LockAcquirer:
                 attempts = self._caller.attempts(
                     Effect.READ, OUTAGE_S if limit_s is None else limit_s, LOCK_WAIT_RETRY
                 )
+                attempts.interrupt = self._wait.check
+                warn_at = inf
             try:
-                return await self._listen(attempts)
+                return await self._listen(attempts, warn_at)
             except AttemptError as failed:
+                self._wait.check()
                 if self._caller.is_closed:
                     raise ClientClosed("the client was closed while waiting for a lock") from failed
                 failure = failed.failure
@@ -419,18 +473,25 @@ class LockAcquirer:
                     # new outage and restart the retry timeout.
                     self._heard, attempts = False, None
                     continue
-                await backend.sleep(self._caller.after(failed, attempts))
+                if attempts.last is None and self._wait.is_endless:
+                    warn_at = self._caller.now() + OUTAGE_WARNING_S
+                pause_s = self._caller.after(failed, attempts)
+                if self._caller.now() >= warn_at:
+                    warn_at = inf
+                    self._wait.log_outage(error_for(attempts.last or failure, Outcome.NOT_APPLIED))
+                await self._wait.sleep(pause_s)
 
-    async def _listen(self, attempts: Attempts) -> Step:
+    async def _listen(self, attempts: Attempts, until: float) -> Step:
         stream: backend.Replies | backend.Stream[lock_pb2.AcquireResponse]
         replies, self._replies = self._replies, None
         if replies is None:
-            stream = await self._open(attempts)
+            stream = await self._open(attempts, until)
         else:
             replies.end_in(self._limit_s())
             stream = replies
         step = Step.FOLLOW
         try:
+            self._wait.wake_with(stream.cancel if replies is None else replies.interrupt)
             while step is Step.FOLLOW:
                 step = self._take(lock_state_from(await self._read(stream)), self._sent_at)
         finally:
@@ -440,17 +501,17 @@ class LockAcquirer:
                 stream.cancel()
         return step
 
-    async def _open(self, attempts: Attempts) -> backend.Stream[lock_pb2.AcquireResponse]:
-        """Resend the lock request on a new stream, to any node, after the previous stream broke."""
-        self._address = await self._caller.reach(attempts)
+    async def _open(
+        self, attempts: Attempts, until: float
+    ) -> backend.Stream[lock_pb2.AcquireResponse]:
+        """Resend the lock request on a new stream, to any node, after the previous stream broke.
+        In an outage, the attempt fails at the time `until` at the latest.
+        """
+        self._address = await self._caller.reach(attempts, until)
         channel = self._caller.channel(self._address)
         self._update_wait()
-        self._sends += 1
         self._streams += 1
-        is_queued = self.policy.phase is Phase.QUEUED
-        # The deadline for confirming the lock counts from the earliest possible time of the grant.
-        # If the request is known to be queued, that is now. Otherwise it is the first send time.
-        self._sent_at = self._caller.now() if is_queued else self._asked_at
+        self._sent_at = self._asked_at  # Any earlier attempt may have created the lock's lease.
         self._stream = stream = channel.follow(ACQUIRE, self._request, self._limit_s())
         return stream
 
@@ -486,22 +547,40 @@ class LockAcquirer:
         return LockTimeout(f"{self._options.label} was not acquired within {limit_s:g} s")
 
     async def _is_grant_valid(self) -> bool:
-        """Return whether a lock that was just granted is still held.
+        """Return whether a lock that was just granted will be held until its lease ends.
 
-        The store may release a new lock before the client has confirmed that it received the lock.
-        After a late response or a reconnect, this method therefore checks with the store.
+        The store cancels an unconfirmed grant after a deadline, or when a node reports an earlier,
+        broken stream of the request. If either can happen, this method confirms the grant now,
+        because the program may stall this process as soon as it has the lock.
         """
+        if self._is_lease_lost():
+            return False
+        if self._streams < 2 and not self.policy.needs_confirm:
+            return True
+        return await self._confirm() and not self._is_lease_lost()
+
+    def _is_lease_lost(self) -> bool:
         own = self.own_lease
         lease = self._options.shared_lease if own is None else own
-        if lease is not None and lease.state is LeaseState.LOST:
-            return False
-        if self._streams < 2 and self._caller.now() < self.policy.confirm_by(self.renewed_at()):
-            return True
+        return lease is not None and lease.state is LeaseState.LOST
+
+    async def _confirm(self) -> bool:
+        """Confirm the grant. Return False if the store has already cancelled it."""
         request = lock_pb2.ConfirmRequest(key=self.key)
-        if not (await self._caller.call(CONFIRM, request)).result.held:
-            return False
-        self.policy.confirmed()
-        return True
+
+        async def send(channel: backend.Channel, left_s: float) -> lock_pb2.ConfirmResponse:
+            return await channel.unary(CONFIRM, request, left_s)
+
+        answer = None
+        while answer is None:
+            limit_s = self.policy.confirm_limit_s(self._caller.now())
+            try:
+                answer = await self._call(CONFIRM.effect, send, limit_s)
+            except LockNotFound:  # The store has forgotten the request, or was restored.
+                return False
+        if answer.result.held:
+            self.policy.confirmed()
+        return answer.result.held
 
     async def _give_up(self) -> None:
         """Cancel the current lock request before sending a new request."""
@@ -509,7 +588,7 @@ class LockAcquirer:
             self.key, owns_lease=self._options.lease is None, lease=self._options.shared_lease
         )
 
-    def withdraw(self) -> None:
+    def cancel(self) -> None:
         """Cancel the lock request in the background, whether it is queued or granted."""
         self._releases.later(
             self.key, owns_lease=self._options.lease is None, lease=self._options.shared_lease
@@ -517,6 +596,7 @@ class LockAcquirer:
 
     def _abandon(self) -> None:
         """Stop renewing the lease that was created for this lock request."""
+        self.policy.lost()  # A grant that could not be confirmed is not held.
         if self.own_lease is not None:
             self.own_lease.drop()
 

@@ -24,7 +24,7 @@ from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
 from kvraft_client.credential import Credential
 from kvraft_client.environment import check_python
-from kvraft_client.errors import ClientClosed, error_for
+from kvraft_client.errors import ClientClosed, KvraftError, error_for
 from kvraft_client.forks import belongs_here, check_grpc, detect_fork
 from kvraft_client.policy.retry import (
     OLDER_NODE,
@@ -81,6 +81,12 @@ def session_is_over(address: str) -> AttemptError:
             outcome=Outcome.NOT_APPLIED,
         )
     )
+
+
+def _final_error(failure: Failure, attempts: Attempts) -> KvraftError:
+    error = error_for(failure, attempts.outcome)
+    error.is_permanent = attempts.is_futile
+    return error
 
 
 def _without_quorum(address: str) -> Failure:
@@ -349,9 +355,10 @@ class Caller:
         *,
         timeout: float | None = None,
         attempt_s: float | None = None,
+        interrupt: Callable[[], None] | None = None,
     ) -> Answered[Result]:
         """Call `send(channel, timeout)` with the same retries and failover as an ordinary
-        request.
+        request. `interrupt` is called before each attempt, and can raise to end the call.
         """
         limit_s, caller = self.limit_s(timeout), self.here()
         before = caller.nesting.enter()
@@ -359,6 +366,7 @@ class Caller:
             with self.lock:
                 self.metrics.calls += 1
             attempts = caller.attempts(effect, limit_s, self._settings(attempt_s))
+            attempts.interrupt = interrupt
             return await caller._until_answered(send, attempts)  # noqa: SLF001 - same class
         finally:
             caller.end_call(before)
@@ -459,7 +467,7 @@ class Caller:
         last = attempts.last or failed.failure
         if strangers and last.reason != OTHER_CLUSTER and may_retry(last, Effect.READ):
             last = replace(last, message=f"{last.message}; {strangers}")
-        raise error_for(last, attempts.outcome) from failed.__cause__
+        raise _final_error(last, attempts) from failed.__cause__
 
     def _ready(self, effect: Effect, now: float) -> tuple[str, backend.Channel] | None:
         """Return the best endpoint and its channel, or None if the endpoint needs a health check
@@ -498,6 +506,8 @@ class Caller:
     async def _reach(self, attempts: Attempts) -> str:
         asked: set[str] = set()
         while True:
+            if attempts.interrupt is not None:
+                attempts.interrupt()
             now = self.now()
             with self.lock:
                 address = attempts.endpoint(self._endpoints, now)

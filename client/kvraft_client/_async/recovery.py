@@ -107,6 +107,8 @@ class Recovery:
                 if not (self.outage.holds(attempts, caller.addresses) and self._start(caller)):
                     return None
                 self._waiting[woken] = None
+            if attempts.interrupt is not None:
+                attempts.interrupt()
             left_s = min(until, attempts.retry_deadline) - caller.now()
             if await backend.wait(woken, min(left_s, HOLD_MAX_S)):
                 return None

@@ -13,18 +13,12 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from kvraft.v1 import lease_pb2, lock_pb2
+from kvraft.v1 import lease_pb2
 from kvraft_client.config import ClientConfig
 from kvraft_client.errors import PermissionDenied
 from kvraft_client.forks import reset_in_child
-from kvraft_client.policy.progress import (
-    ATTACH_S,
-    RENEWALS_PER_TTL,
-    RENEWED_TOGETHER,
-    Acquisition,
-    Phase,
-)
-from kvraft_client.rpc import CONFIRM, KEEP_ALIVE
+from kvraft_client.policy.progress import RENEWALS_PER_TTL, RENEWED_TOGETHER
+from kvraft_client.rpc import KEEP_ALIVE
 
 if TYPE_CHECKING:
     from kvraft_client._backends.threads import Channel
@@ -37,6 +31,10 @@ TTL.
 
 The loop counts as blocked if it runs no callback for one interval. With this value, a blocked loop
 is detected while every lease still has about half of its TTL left.
+"""
+POLLED_TTL_MAX_S = 10.0
+"""Leases with a longer TTL are checked as often as leases with this TTL, so that the watchdog knows
+to within a second when the event loop stopped.
 """
 STAGGER_SHARE = 0.25
 """When an event loop is blocked, the renewals of its clients start one after the other. Each
@@ -92,16 +90,6 @@ class HeldLease(Protocol):
 
     def renewed(self, response: lease_pb2.KeepAliveResponse, sent_at: float, /) -> None:
         """Record the response to a renewal."""
-
-
-class Grant(Protocol):
-    """The interface through which the watchdog thread confirms to the store that the client has
-    received a lock.
-    """
-
-    policy: Acquisition
-    key: bytes
-    confirmed_at: float | None
 
 
 def _start(run: Callable[[], None]) -> bool:
@@ -214,27 +202,16 @@ class LoopWatchdog:
         # That factory opens asyncio channels, which the watchdog thread cannot use.
         self._limit_s = config.max_block_s if config.network is None else 0.0
         self._leases: set[HeldLease] = set()
-        self._grants: set[Grant] = set()
-        self._shortest_s = ATTACH_S
-        """The shortest deadline that the watchdog must meet, in seconds: either a lease's TTL or
-        the store's time limit for confirming a new lock.
-        """
+        self._shortest_s = POLLED_TTL_MAX_S
+        """The shortest TTL among the leases, in seconds."""
         self._loop: asyncio.AbstractEventLoop
         self._monitor: _LoopMonitor | None = None
 
     def keep(self, lease: HeldLease) -> None:
         """Renew a lease whenever the event loop is blocked, until the lease is lost or revoked."""
-        self._look_after(self._leases, lease)
+        self._look_after(lease)
         if lease.ttl < self._shortest_s:
             self._wake()
-
-    def confirm(self, grant: Grant) -> None:
-        """Register a new lock that the client must still confirm to the store. If the event loop is
-        blocked, the watchdog thread sends the confirmation.
-
-        A lock with its own lease needs no registration, because a lease renewal confirms that lock.
-        """
-        self._look_after(self._grants, grant)
 
     def close(self) -> None:
         """Wake the watchdog thread, so that it notices that the client was closed."""
@@ -244,16 +221,17 @@ class LoopWatchdog:
         if (monitor := self._monitor) is not None:
             monitor.news.set()
 
-    def _look_after(self, kept: set[Any], new: object) -> None:
+    def _look_after(self, lease: HeldLease) -> None:
         if not self._limit_s:
             return
         with self._caller.lock:
-            kept.add(new)
+            self._leases.add(lease)
             if self._monitor is None:  # Without a thread, the next lease tries again.
                 self._loop = asyncio.get_running_loop()
                 monitor = _monitors.get(self._loop) or _LoopMonitor(self._loop)
                 self._monitor = monitor if monitor.add(self) else None
-                self._shortest_s = ATTACH_S  # The monitor may not have polled this client yet.
+                # The monitor may not have polled this client yet.
+                self._shortest_s = POLLED_TTL_MAX_S
 
     def poll_s(self) -> float:
         """Return the seconds until the next check of the event loop. If the client needs no more
@@ -267,26 +245,20 @@ class LoopWatchdog:
             return pause_s
 
     def remaining_s(self) -> float:
-        """Return the seconds until the client's earliest deadline: a lease's expiry, or the time
-        limit for confirming to the store that a lock was received.
-        """
+        """Return the seconds until the first of the client's leases expires."""
         with self._caller.lock:
-            limit_s = ATTACH_S if self._grants else self._limit_s
-            return min([limit_s, *(each.remaining_s for each in self._leases)])
+            return min([self._limit_s, *(each.remaining_s for each in self._leases)])
 
     def _pause_s(self) -> float:
         """Return the seconds until the next check of the event loop, or 0 if this client needs no
-        more checks. Also forget lost leases, and locks that no longer need a confirmation.
+        more checks. Also forget lost leases.
         """
         with self._caller.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
-            self._grants -= {
-                each for each in self._grants if each.policy.phase is not Phase.GRANTED
-            }
             is_over = self._caller.is_closed or self._loop.is_closed()
-            if is_over or not (self._leases or self._grants):
+            if is_over or not self._leases:
                 return 0.0
-            self._shortest_s = min([ATTACH_S, *(each.ttl for each in self._leases)])
+            self._shortest_s = min([POLLED_TTL_MAX_S, *(each.ttl for each in self._leases)])
             return self._shortest_s * POLL_SHARE
 
     def cover(self, turned: threading.Event, blocked_s: float, has_sent: threading.Event) -> None:
@@ -324,14 +296,14 @@ class LoopWatchdog:
         )
 
     def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
-        """Renew leases and confirm newly granted locks on behalf of the blocked event loop.
+        """Renew leases on behalf of the blocked event loop.
 
         Every lease is renewed once right away, and then whenever its renewal is due. Expired leases
         are ignored here; the event loop reports them when it resumes.
         """
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
         with self._caller.lock:
-            leases, grants = list(self._leases), list(self._grants)
+            leases = list(self._leases)
         due = [
             each
             for each in sorted(leases, key=lambda each: each.next_renewal)
@@ -339,12 +311,6 @@ class LoopWatchdog:
         ]
         for first in range(0, len(due), RENEWED_TOGETHER):
             self._renew(own, due[first : first + RENEWED_TOGETHER], limit_s)
-        for grant in grants:
-            confirmed = own.call(CONFIRM, lock_pb2.ConfirmRequest(key=grant.key), timeout=limit_s)
-            if confirmed.result.held:
-                grant.confirmed_at = confirmed.sent_at
-            with self._caller.lock:
-                self._grants.discard(grant)
 
     def _renew(self, own: "ThreadCaller", leases: Sequence[HeldLease], limit_s: float) -> None:
         requests = [lease_pb2.KeepAliveRequest(lease_id=each.id) for each in leases]

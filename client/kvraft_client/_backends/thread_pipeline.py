@@ -312,6 +312,10 @@ class Replies:
                 if left_s <= WAKE_UP_S:
                     return None
 
+    def interrupt(self) -> None:
+        """Make a waiting `read` fail with CANCELLED."""
+        self._came.put(CallFailed(grpc.StatusCode.CANCELLED, "the call was cancelled"))
+
     def cancel(self) -> None:
         """Stop waiting for responses."""
         self._stream.leave(self._call)

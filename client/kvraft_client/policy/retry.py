@@ -96,6 +96,11 @@ class Failure:
         """Whether the connection failed because of wrong TLS or port settings."""
         return not self.sent and any(each in self.message for each in _MISFITS)
 
+    @property
+    def is_tls_alert(self) -> bool:
+        """Whether the node ended the TLS handshake, as it does to refuse a client certificate."""
+        return not self.sent and any(each in self.message for each in _TLS_ALERTS)
+
     def outcome_of(self, effect: Effect) -> Outcome:
         """Return the outcome of this attempt, for a method with the given effect.
 
@@ -537,6 +542,8 @@ _MISFITS = (
 """Phrases in gRPC errors that indicate wrong TLS or port settings. The client retries these errors
 for only about a second, in case certificates are being replaced.
 """
+_TLS_ALERTS = ("TSI_DATA_CORRUPTED", "_ALERT_")
+"""Phrases with which gRPC reports a TLS alert from the node."""
 _REFUSED = "Connection refused"
 """The phrase in a gRPC error when nothing is listening at an endpoint."""
 _ROUNDS_NO_SPACE = 2
@@ -592,6 +599,8 @@ class Attempts:
         """The failure to report. An error from the store takes precedence over a connection
         error.
         """
+        self.interrupt: Callable[[], None] | None = None
+        """Called before each wait for an endpoint. It ends the call by raising an exception."""
         self.has_fresh_token = False
         """Whether the client has logged in or read its token file again for this call."""
         self.token_checked_at = now
@@ -627,6 +636,17 @@ class Attempts:
     def outcome(self) -> Outcome:
         """The outcome of the whole call: UNKNOWN if any attempt may have been applied."""
         return Outcome.UNKNOWN if self._maybe_applied else Outcome.NOT_APPLIED
+
+    @property
+    def is_futile(self) -> bool:
+        """Whether a failed call would also have failed with more time: the request or the client's
+        certificate was refused, or no endpoint fits the client's settings.
+        """
+        last = self.last
+        if last is None:
+            return False
+        is_refused = not may_retry(last, Effect.READ) or last.is_tls_alert
+        return is_refused or (self._failures > 0 and (self._all_misfits or self._all_unfit))
 
     @property
     def retry_deadline(self) -> float:

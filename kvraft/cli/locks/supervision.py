@@ -106,8 +106,7 @@ class SupervisedCommand:
     def _wait_for_renewal(self, sent_after: float) -> None:
         """Wait for the first lease renewal after acquiring the lock, or until the lock is lost.
 
-        Until that renewal, the store may revoke the lock early. Also, up to a third of the TTL may
-        already have passed during the wait for the lock.
+        Up to a third of the TTL may already have passed during the wait for the lock.
         """
         while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
             self._held.lost.wait(FIRST_RENEWAL_POLL_S)

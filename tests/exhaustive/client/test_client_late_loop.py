@@ -122,18 +122,6 @@ def test_a_waiting_lock_is_not_kept(start):
     asyncio.run(main())
 
 
-def test_a_long_lease_is_renewed_at_once_as_that_confirms_a_grant(start):
-    clock = Clock()
-
-    async def main():
-        async with AsyncClient(start().endpoint, clock=clock) as kv, kv.lock("a", ttl=60) as lock:
-            assert lock.phase is Phase.GRANTED
-            clock.now += 5.0
-            until(lambda: lock.phase is Phase.CONFIRMED)
-
-    asyncio.run(main())
-
-
 def test_many_leases_share_messages(start):
     """One after the other, hundreds of them would take longer than their TTL."""
     node, clock = start(), Clock()
@@ -145,36 +133,6 @@ def test_many_leases_share_messages(start):
             clock.now += 25.0
             until(lambda: all(each.renewed_at == clock.now for each in leases))
             assert len(node.pipeline.batches) < 10
-
-    asyncio.run(main())
-
-
-def test_a_grant_under_a_shared_lease_is_confirmed(start):
-    node, clock = start(), Clock()
-
-    async def main():
-        kv = AsyncClient(node.endpoint, clock=clock)
-        async with kv, kv.lease(ttl=60) as lease, kv.lock("a", lease=lease) as lock:
-            assert lock.phase is Phase.GRANTED
-            clock.now += 5.0
-            until(lambda: lock.phase is Phase.CONFIRMED)
-            clock.now += 10.0
-            assert lock.held
-
-    asyncio.run(main())
-    assert len(node.named("Confirm")) == 1
-
-
-def test_a_grant_that_was_withdrawn_is_lost(start):
-    node, clock = start(), Clock()
-
-    async def main():
-        kv = AsyncClient(node.endpoint, clock=clock)
-        async with kv, kv.lease(ttl=60) as lease, kv.lock("a", lease=lease) as lock:
-            node.store.locks.places.clear()
-            clock.now += 5.0
-            until(lambda: node.named("Confirm"))
-            await asyncio.wait_for(lock.lost.wait(), 10)
 
     asyncio.run(main())
 

@@ -110,8 +110,6 @@ def patient_close(monkeypatch):
 def patient(monkeypatch):
     """A pause of the machine causes no retry, which would add a request or skip a scripted one."""
     be_patient(monkeypatch)
-    for kind in ("_sync", "_async"):
-        monkeypatch.setattr(f"kvraft_client.{kind}.locks.CONFIRM_S", 30.0)
 
 
 @pytest.fixture

@@ -188,9 +188,6 @@ def test_a_refused_lease_is_lost_in_time_and_spares_its_batch(node, caplog):
     clock = node.store.now
     kv = node.client(token=node.user("jobs", "lock a", "lock b"), clock=clock)
     with kv.lock("a", ttl=600) as refused, kv.lock("b", ttl=600) as kept:
-        for each in (refused, kept):  # confirm now, because the clock will jump past the deadline
-            kv.leases.keep_alive(each.lease.id)
-            each._acquiring.policy.confirmed()
         node.admin.access.update_role("jobs", revoke="lock a")
         for _ in range(2):
             renewed_at = kept.lease.renewed_at

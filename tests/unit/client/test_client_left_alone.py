@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import pytest
 
 from kvraft_client import AsyncClient, Client, LockLost
-from kvraft_client.policy.progress import Phase
 from tests.harness.waiting import until
 
 
@@ -80,9 +79,8 @@ def test_a_handle_stays_in_its_process(start, make):
 
 
 @pytest.fixture
-def timeless(start, monkeypatch):
+def timeless(start):
     """A node, and a client whose clock stands still, so that no pause ends a short lease."""
-    monkeypatch.setattr("kvraft_client.policy.progress.CONFIRM_AFTER_S", 0.0)
     node, now = start(), [1_000.0]
     with Client(node.endpoint, clock=lambda: now[0]) as kv:
         yield node, kv
@@ -93,7 +91,6 @@ def test_a_handle_learns_within_its_ttl_that_another_program_released_its_lock(t
     """Its lease still lives, so only asking the store shows the loss."""
     node, kv = timeless
     lock = kv.lock("job", ttl=1.0).acquire()
-    until(lambda: lock.phase is Phase.CONFIRMED)
     node.store.locks.places.clear()  # as `kv.release_lock(name, token)` does: the lease stays
 
     assert lock.lost.wait(10)

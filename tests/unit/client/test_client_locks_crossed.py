@@ -182,7 +182,7 @@ def test_ctrl_c_right_after_the_grant_releases_the_lock(start, monkeypatch):
     begin = threads.Task
 
     def interrupted(run, name, *after):
-        if name == "kvraft-lock-confirm":
+        if name == "kvraft-lock-check":
             raise KeyboardInterrupt
         return begin(run, name, *after)
 

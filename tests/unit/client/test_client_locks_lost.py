@@ -1,7 +1,6 @@
 """Locks that are lost, or given up."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -17,18 +16,12 @@ from kvraft_client import (
     LeaseNotFound,
     LeaseState,
     LockLost,
+    Unavailable,
 )
-from kvraft_client.environment import boot_time
 from kvraft_client.policy.progress import Phase
 from tests.harness.waiting import own_time, until
 
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
-
-
-@pytest.fixture
-def at_once(monkeypatch):
-    """What is to be confirmed is confirmed at once."""
-    monkeypatch.setattr("kvraft_client.policy.progress.CONFIRM_AFTER_S", 0.0)
 
 
 def take_back(node):
@@ -45,8 +38,6 @@ def test_a_lock_is_lost_when_its_lease_ends(start):
     node = start()
     with Client(node.endpoint) as kv:
         with kv.lock("jobs/1", ttl=60.0) as lock:
-            until(lambda: lock.phase is Phase.CONFIRMED)
-            assert node.named("Confirm") == []  # its renewals do it
             node.store.leases.clear()
 
             assert lock.lost.wait(10)
@@ -84,11 +75,9 @@ def test_a_lock_is_lost_by_the_clock_of_the_client_without_an_answer(start):
         until(lambda: node.named("Release"))  # so that the next need not wait for the TTL
 
 
-@pytest.mark.usefixtures("at_once")
 def test_a_lock_is_lost_after_a_long_suspension(start):
     node, clock = start(), Clock()
     with Client(node.endpoint, clock=clock) as kv, kv.lock("jobs/1", ttl=3_600.0) as lock:
-        until(lambda: lock.phase is Phase.CONFIRMED)
         clock.ahead_s = 3_500.0
 
         with pytest.raises(LockLost):
@@ -97,58 +86,43 @@ def test_a_lock_is_lost_after_a_long_suspension(start):
     assert node.named("Put") == []
 
 
-@pytest.mark.usefixtures("at_once", "patient")
-def test_a_grant_that_the_store_took_back_is_lost(start):
-    node, entered = start(), threading.Event()
-    with Client(node.endpoint) as kv:
-        node.script["Confirm"] = [lambda request, context: entered.wait(10) and take_back(node)]
-        with kv.lock("jobs/1", ttl=60.0) as lock:
-            entered.set()
-            assert lock.lost.wait(10)
-            with pytest.raises(LockLost, match="withdrew the grant"):
-                _ = lock.token
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_grant_that_is_cancelled_before_its_confirmation_is_requested_again(start, is_forgotten):
+    node = start()
+    forgotten = deny(grpc.StatusCode.NOT_FOUND, "LOCK_NOT_FOUND")
+    node.script["Confirm"] = [forgotten if is_forgotten else lambda *_: take_back(node)]
+    with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60.0) as lock:
+        assert (lock.token, lock.phase) == (42, Phase.CONFIRMED)
 
 
-@pytest.mark.usefixtures("at_once", "patient")
+@pytest.mark.usefixtures("patient")
 def test_confirming_a_grant_is_repeated_until_it_is_answered(start):
     node = start()
-    node.script["Confirm"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")] * 3
+    node.script["Confirm"] = [NO_QUORUM, BROKEN, NO_QUORUM]
     with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60.0) as lock:
-        until(lambda: lock.phase is Phase.CONFIRMED)
-        assert len(node.named("Confirm")) == 4
+        assert (lock.phase, len(node.named("Confirm"))) == (Phase.CONFIRMED, 4)
 
 
-def test_a_grant_under_a_lease_that_is_renewed_late_is_confirmed_in_time(start, monkeypatch):
-    monkeypatch.setattr("kvraft_client.policy.progress.CONFIRM_AFTER_S", 0.5)
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize(("ttl", "confirmations"), [(10.0, 0), (10.1, 1), (60.0, 1)])
+def test_only_a_ttl_above_the_confirmation_deadline_costs_a_request(start, ttl, confirmations):
     node = start()
-    begun = time.monotonic()
-    with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60.0) as lock:
-        until(lambda: lock.phase is Phase.CONFIRMED)  # its lease is renewed after 20 s
-        assert time.monotonic() - begun > 0.5
-        assert (len(node.named("Confirm")), node.named("KeepAlive")) == (1, [])
+    with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=ttl):
+        assert len(node.named("Confirm")) == confirmations
+    counts = [len(node.named(each)) for each in ("Acquire", "Confirm", "Release")]
+    assert counts == [1, confirmations, 1]
 
 
-@pytest.mark.parametrize("ttl", [10.0, 60.0])
-def test_a_short_hold_is_not_confirmed(start, ttl):
+def test_a_grant_that_cannot_be_confirmed_is_released_and_not_handed_over(start):
     node = start()
+    node.script["Confirm"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")]
     with Client(node.endpoint) as kv:
-        for _ in range(3):
-            with kv.lock("jobs/1", ttl=ttl):
-                pass
-    assert [len(node.named(each)) for each in ("Acquire", "Confirm", "Release")] == [3, 0, 3]
-
-
-@pytest.mark.usefixtures("at_once")
-def test_an_unconfirmed_lock_is_lost_before_the_store_takes_it_back(start):
-    node = start()
-    node.script["Confirm"] = [NO_QUORUM] * 1_000
-    now = [boot_time()]
-    with Client(node.endpoint, clock=lambda: now[0]) as kv, kv.lock("jobs/1", ttl=600.0) as lock:
-        now[0] += 9.4
-        assert lock.held
-        now[0] += 0.2
-        assert not lock.held
-        assert lock.lost.is_set()
+        lock = kv.lock("jobs/1", ttl=600.0)
+        with pytest.raises(Unavailable):
+            lock.acquire()
+        assert (lock.held, lock.phase) == (False, Phase.LOST)
+        until(lambda: not node.store.locks.places)
 
 
 def test_check_sends_a_request_to_the_store(store):

@@ -103,10 +103,10 @@ def test_waiting_for_a_lock_uses_the_common_stream(start):
         until(lambda: places(node) == [True, False])
         held.release()
         thread.join(30)
-    assert had == [(42, Phase.GRANTED)]
+    assert had == [(42, Phase.CONFIRMED)]
     assert len(node.named("Acquire")) == 2
     assert node.named("AcquireStream") == []
-    assert (node.streams, node.named("Confirm")) == (1, [])
+    assert node.streams == 1
 
 
 @pytest.mark.parametrize("follows", [True, False])
@@ -134,7 +134,7 @@ def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
     """The node of the broken stream may be giving the place up at this moment."""
     node = start()
     with Client(node.endpoint) as kv:
-        held, other = kv.lock("a", ttl=60.0), kv.lock("a", ttl=60.0, owner="another")
+        held, other = kv.lock("a"), kv.lock("a", owner="another")
         held.acquire()
         waiting = threading.Thread(target=other.acquire)
         waiting.start()

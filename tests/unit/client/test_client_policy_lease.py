@@ -74,7 +74,7 @@ def test_renewals_are_due_after_a_third_of_the_ttl_and_sooner_after_a_failure():
 
     assert clock.next_renewal() == 3.0
 
-    clock.renewal_failed(now=3.5)
+    clock.renewal_failed(begun=3.5)
 
     assert clock.next_renewal() == pytest.approx(3.95)
 
@@ -85,6 +85,6 @@ def test_renewals_are_due_after_a_third_of_the_ttl_and_sooner_after_a_failure():
 
 def test_no_renewal_is_planned_after_the_deadline():
     clock = LeaseClock(9.0, sent_at=0.0)
-    clock.renewal_failed(now=8.5)
+    clock.renewal_failed(begun=8.5)
 
     assert clock.next_renewal() == clock.deadline

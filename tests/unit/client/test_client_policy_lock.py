@@ -5,9 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft_client.policy.progress import (
-    ATTACH_MARGIN_S,
     ATTACH_S,
-    CONFIRM_AFTER_S,
     RELEASE_GIVE_UP_S,
     Acquisition,
     Ending,
@@ -31,9 +29,9 @@ def test_an_acquisition_goes_from_requested_to_confirmed():
     one = acquisition()
     assert (one.phase, one.is_held) == (Phase.ASKING, False)
 
-    assert one.answered(QUEUED, 100.0, 100.0) is Step.FOLLOW
+    assert one.answered(QUEUED, 100.0) is Step.FOLLOW
     assert (one.phase, one.is_held) == (Phase.QUEUED, False)
-    assert one.answered(GRANTED, 100.0, 100.0) is Step.HOLD
+    assert one.answered(GRANTED, 100.0) is Step.HOLD
     assert (one.phase, one.is_held) == (Phase.GRANTED, True)
     one.confirmed()
     assert (one.phase, one.is_held) == (Phase.CONFIRMED, True)
@@ -50,8 +48,8 @@ def test_an_acquisition_goes_from_requested_to_confirmed():
     ],
 )
 def test_each_ending_has_its_error(ending, own, shared):
-    assert acquisition().answered(ending, 100.0, 100.0) is own
-    assert acquisition(own_ttl_s=None).answered(ending, 100.0, 100.0) is shared
+    assert acquisition().answered(ending, 100.0) is own
+    assert acquisition(own_ttl_s=None).answered(ending, 100.0) is shared
 
 
 def test_a_request_has_the_remaining_wait():
@@ -73,7 +71,7 @@ def test_without_answers_the_wait_has_a_limit():
 def test_the_client_waits_slightly_longer_than_the_store():
     endless, bounded = acquisition(), acquisition(30.0)
     for each in (endless, bounded):
-        each.answered(QUEUED, 100.0, 100.0)
+        each.answered(QUEUED, 100.0)
 
     assert endless.limit_s(1e6) is None
     assert bounded.limit_s(129.0) == 6.0
@@ -90,53 +88,36 @@ def test_a_lost_place_is_requested_anew_while_there_is_time():
 
 def test_a_new_request_has_the_rest_of_the_wait():
     one = acquisition(30.0)
-    one.answered(QUEUED, 100.0, 100.0)
+    one.answered(QUEUED, 100.0)
     one.asks_again(110.0)
 
     assert one.phase is Phase.ASKING
     assert one.wait_ms(110.0) == 20_000
     assert one.limit_s(110.0) == 20.0
-    one.answered(GRANTED, 110.0, 110.0)
-    assert one.confirm_by(None) == 110.0 + ATTACH_S - ATTACH_MARGIN_S
 
 
-def test_the_confirmation_is_due_from_the_earliest_time_of_the_grant():
+def test_a_confirmation_gets_the_rest_of_the_wait_and_at_least_one_timeout():
+    assert acquisition(30.0).confirm_limit_s(110.0) == 20.0
+    assert acquisition(30.0).confirm_limit_s(129.0) == 5.0
+    assert acquisition(0).confirm_limit_s(104.0) == acquisition().confirm_limit_s(104.0) == 5.0
+
+
+def test_a_request_without_a_limit_outlasts_an_outage_only_after_it_was_queued():
     at_once, waited = acquisition(), acquisition()
-    at_once.answered(GRANTED, 103.0, 103.0)
-    assert at_once.confirm_by(None) == 112.5
-
-    waited.answered(QUEUED, 103.0, 103.0)
-    waited.answered(QUEUED, 104.0, 104.0)  # another stream: it was still queued when that was asked
-    waited.answered(GRANTED, 150.0, 150.0)  # this one may have been granted long before
-    assert waited.confirm_by(None) == 113.5
+    waited.answered(QUEUED, 100.0)
+    for each in (at_once, waited):
+        each.answered(GRANTED, 101.0)
+    assert (at_once.outlasts_outage(106.0), waited.outlasts_outage(106.0)) == (False, True)
 
 
-def test_renewing_its_own_lease_may_confirm_a_grant():
-    one = acquisition()
-    one.answered(QUEUED, 103.0, 103.0)
-    one.answered(GRANTED, 103.0, 103.0)
-
-    assert one.confirm_by(140.0) == 149.5
-    assert one.confirm_by(90.0) == 112.5
-
-
-def test_a_grant_is_confirmed_after_a_while_and_before_it_is_taken_back():
-    at_once, waited = acquisition(), acquisition()
-    at_once.answered(GRANTED, 103.0, 103.5)
-    assert at_once.confirm_in_s(103.5, None) == CONFIRM_AFTER_S - 0.5
-    assert at_once.confirm_in_s(110.0, None) == 0.0
-    assert at_once.confirm_by(None) - 103.0 - CONFIRM_AFTER_S >= ATTACH_S / 2
-
-    waited.answered(QUEUED, 103.0, 103.0)
-    waited.answered(GRANTED, 103.0, 106.0)  # it may have been granted right after it was queued
-    assert waited.confirm_in_s(106.0, None) == CONFIRM_AFTER_S - 3.0
-    assert waited.confirm_in_s(106.0, 105.0) == CONFIRM_AFTER_S - 1.0
-    assert waited.confirm_in_s(150.0, None) == 0.0
+def test_a_request_with_a_limit_outlasts_an_outage_while_it_has_time():
+    outlasts = acquisition(900.0).outlasts_outage
+    assert [outlasts(now) for now in (100.1, 400.0, 999.8)] == [False, True, False]
 
 
 def test_only_a_renewal_sent_after_the_grant_confirms_it():
     one = acquisition()
-    one.answered(GRANTED, 103.0, 104.0)
+    one.answered(GRANTED, 104.0)
 
     for sent_at in (None, 103.0, 104.0):  # the first of a lease that came with the grant
         one.renewed(sent_at)
@@ -148,10 +129,10 @@ def test_only_a_renewal_sent_after_the_grant_confirms_it():
 @pytest.mark.parametrize("ttl_s", [0.5, 3.0, 9.9, 10.0])
 def test_a_grant_with_a_short_lease_of_its_own_needs_no_confirmation(ttl_s):
     one = acquisition(own_ttl_s=ttl_s)
-    one.answered(GRANTED, 103.0, 103.0)
+    one.answered(GRANTED, 103.0)
 
     assert not one.needs_confirm
-    assert LeaseClock(ttl_s, 103.0).deadline <= one.confirm_by(103.0)
+    assert LeaseClock(ttl_s, 103.0).deadline < 103.0 + ATTACH_S
 
 
 def test_a_grant_with_a_long_or_shared_lease_needs_a_confirmation():
@@ -162,7 +143,7 @@ def test_a_grant_with_a_long_or_shared_lease_needs_a_confirmation():
 def test_a_loss_is_reported_once_and_final():
     one = acquisition()
     assert not one.lost()  # what was never held cannot be lost
-    one.answered(GRANTED, 100.0, 100.0)
+    one.answered(GRANTED, 100.0)
 
     assert one.lost()
     assert not one.lost()
@@ -174,7 +155,7 @@ def test_a_loss_is_reported_once_and_final():
 
 def test_a_released_lock_cannot_be_lost():
     one = acquisition()
-    one.answered(GRANTED, 100.0, 100.0)
+    one.answered(GRANTED, 100.0)
 
     assert one.released()
     assert not one.released()
@@ -193,7 +174,6 @@ def test_a_release_is_retried_at_growing_intervals_up_to_a_limit():
 
 def test_the_store_says_how_soon_a_grant_is_to_be_confirmed():
     one = acquisition()
-    one.answered(replace(GRANTED, attach_s=3.0), 103.0, 103.0)
+    one.answered(replace(GRANTED, attach_s=3.0), 103.0)
 
-    assert one.confirm_by(None) == 105.5
-    assert one.confirm_in_s(103.0, None) == pytest.approx(1.2)
+    assert one.needs_confirm
