@@ -44,7 +44,7 @@ def proxies():
 @pytest.fixture
 def cluster(tmp_path, proxies, progress):
     progress(f"Toxiproxy {proxies.version()} at {proxies.url}; starting three nodes")
-    with ChaosCluster(tmp_path / "nodes", proxies) as nodes:
+    with ChaosCluster(tmp_path / "nodes", proxies, prefix=f"test-{os.getpid()}-") as nodes:
         yield nodes
 
 
@@ -52,7 +52,7 @@ def cluster(tmp_path, proxies, progress):
 def recipe_cluster(tmp_path_factory, proxies):
     """One cluster for all recipes; each uses its own keys."""
     directory = tmp_path_factory.mktemp("recipes") / "nodes"
-    with ChaosCluster(directory, proxies, prefix="recipes-") as nodes:
+    with ChaosCluster(directory, proxies, prefix=f"recipes-{os.getpid()}-") as nodes:
         yield nodes
 
 

@@ -85,7 +85,9 @@ async def measure(cluster, progress):
         link = {"rate": round(2 * per_s * len(VALUE) / 1000)}
         progress(f"{LOAD:.0%} of the capacity: {per_s:.0f} writes/s; link: {link['rate']} kB/s")
         cluster.kill(name)
-        cluster.proxies.add_toxic(peer_link(leader, name), "bandwidth", "upstream", link)
+        cluster.proxies.add_toxic(
+            cluster.link(peer_link(leader, name)), "bandwidth", "upstream", link
+        )
         plain_s = await plain_copy(cluster, kv, leader, name)
         progress(f"the plain copy takes {plain_s:.1f} s")
 

@@ -284,13 +284,15 @@ class _Execution:
     _due: list[tuple[int, int, Callable[[], None]]] = field(default_factory=list)
     _order: "count[int]" = field(default_factory=count)
     _cut: frozenset[str] = frozenset()
+    _zero_ns: int = 0
+    """The time from which the times in `_due` count."""
 
     def play(self) -> None:
-        begun = self.now_ns()
+        self._zero_ns = self.now_ns()
         for number, step in enumerate(self.plan.steps):
             occurrence = _Occurrence(number, step, self.faults[step.fault]())
-            self._schedule(begun + step.at_ms * MS, self._inject, occurrence)
-            self._schedule(begun + (step.at_ms + step.for_ms) * MS, self._heal, occurrence)
+            self._schedule(step.at_ms * MS, self._inject, occurrence)
+            self._schedule((step.at_ms + step.for_ms) * MS, self._heal, occurrence)
         try:
             while self._due and not self._is_stopped_before_next():
                 heappop(self._due)[2]()
@@ -304,7 +306,7 @@ class _Execution:
 
     def _is_stopped_before_next(self) -> bool:
         """Wait until the next fault action is due. Return True if the run was stopped first."""
-        return self.stop.wait(max(self._due[0][0] - self.now_ns(), 0) / 1e9)
+        return self.stop.wait(max(self._zero_ns + self._due[0][0] - self.now_ns(), 0) / 1e9)
 
     def _inject(self, occurrence: _Occurrence) -> None:
         missing = occurrence.fault.needs()
@@ -325,11 +327,16 @@ class _Execution:
             result, detail = Injection.FAILED, f"failed: {_line(error)}"
         self._mark("strike", occurrence, detail, result, begun_ns)
         self._mark_links(begun_ns)
+        if any(link in self._cut for link, _ in occurrence.fault.cuts):
+            # On a busy machine or over ssh, cutting links can take as long as the partition should
+            # last. Postpone the rest of the plan, so that the partition keeps its duration.
+            self._zero_ns = max(self._zero_ns, self.now_ns() - occurrence.step.at_ms * MS)
         self._schedule_tick(occurrence)
 
     def _schedule_tick(self, occurrence: _Occurrence) -> None:
         if occurrence.fault.tick_ms is not None:
-            self._schedule(self.now_ns() + occurrence.fault.tick_ms * MS, self._tick, occurrence)
+            due_ns = self.now_ns() - self._zero_ns + occurrence.fault.tick_ms * MS
+            self._schedule(due_ns, self._tick, occurrence)
 
     def _tick(self, occurrence: _Occurrence) -> None:
         if occurrence.number not in self._active:

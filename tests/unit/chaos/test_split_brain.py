@@ -133,6 +133,19 @@ def test_partitions_follow_from_the_cut_links(faults, expected):
     assert sorted("+".join(each.minority) for each in found) == expected
 
 
+def test_slow_cuts_do_not_shorten_partitions():
+    elapsed, marks = [], []
+    cluster = MagicMock(names=NODES, **{"leader.return_value": "n1"})
+    cluster.proxies.add_toxic.side_effect = lambda *_arguments, **_options: elapsed.append(1)
+    plan = replace(PLAN, steps=tuple(Step(at, 4_000, "isolate-leader") for at in (0, 5_000)))
+
+    execute_plan(
+        plan, cluster, marks.append, MagicMock(wait=elapsed.append), now_ns=lambda: sum(elapsed) * S
+    )
+
+    assert [it.ended_ns - it.begun_ns for it in partitions(NODES, NODES, marks, 0)] == [4 * S] * 2
+
+
 def test_a_partition_lasts_from_the_last_cut_to_the_first_heal():
     (partition,), changes = executed(("isolate-leader",))
 
