@@ -1,6 +1,6 @@
 # Every target creates .venv if there is none. Plain `make` lists the targets.
 .DEFAULT_GOAL := help
-.PHONY: help up down partition test fast-tests lint slow frameworks coverage platforms release long chaos orders bench scale protos docs clean
+.PHONY: help up down partition test lint slow frameworks coverage platforms release long chaos orders bench scale protos docs clean
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
@@ -28,10 +28,16 @@ partition: ## partition a temporary cluster, and check that there is no split br
 
 test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples
 	@scripts/bootstrap.sh dev
-	@$(MAKE) --no-print-directory -j 2 lint fast-tests
+	@$(MAKE) --no-print-directory -j lint test-SIMULATOR test-CLIENT test-SERVER test-REST
 
-fast-tests:
-	@$(BIN)/pytest -q -n 3 --dist loadfile $(addprefix --ignore ,$(SLOW) $(RELEASE)) tests
+# Each part has its own pytest process. With xdist, every worker would collect all the tests, which
+# takes half a minute in a new clone. The parts should take about equally long.
+SIMULATOR := tests/simulation
+CLIENT := tests/unit/client tests/unit/cli
+SERVER := tests/recorded tests/unit/api tests/unit/frontends
+REST := tests $(addprefix --ignore ,$(SIMULATOR) $(CLIENT) $(SERVER) $(SLOW) $(RELEASE))
+test-SIMULATOR test-CLIENT test-SERVER test-REST: test-%:
+	@$(BIN)/pytest -q -o console_output_style=classic $($*)
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev

@@ -20,6 +20,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # by a shell's &; program
 # its tests before any `asyncio.run`. The resulting ResourceWarning fails an unrelated test.
 asyncio.set_event_loop(None)
 
+gc.set_threshold(20_000)  # at the default of 700, collections take 7 % of the simulations' time
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
