@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parent.parent
 CORE_MAY_IMPORT = {  # pure: what they return depends on the arguments alone
     "array", "bisect", "collections", "dataclasses", "enum", "functools", "hashlib", "heapq",
     "itertools", "json", "math", "operator", "re", "sortedcontainers", "struct", "typing", "zlib",
-    "contextlib", "kvraft.core",
+    "contextlib", "decimal", "kvraft.core",
 }  # fmt: skip
 REPLICA_MAY_IMPORT = CORE_MAY_IMPORT | {
     "weakref", "kvraft.replica", "kvraft.consensus.interface", "kvraft.formats.printable",

@@ -23,7 +23,7 @@ from kvraft.v1 import (
 
 FRONTENDS = (
     pytest.param(Nghttp2Server, id="nghttp2"),
-    pytest.param(GrpcioServer, id="grpcio", marks=pytest.mark.slow),
+    pytest.param(GrpcioServer, id="grpcio"),
 )
 """Parameters for a fixture that runs its tests against both gRPC servers."""
 Frontend = type[Nghttp2Server] | type[GrpcioServer]

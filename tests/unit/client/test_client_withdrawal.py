@@ -13,7 +13,6 @@ import grpc
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from fake_node import bare
-from waiting import until
 
 from kvraft_client import (
     Client,
@@ -24,6 +23,7 @@ from kvraft_client import (
     Unauthenticated,
 )
 from kvraft_client.policy.progress import Phase
+from tests.harness.waiting import until
 
 LIMIT_S = 30.0
 
