@@ -55,7 +55,8 @@ EXAMPLES = re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, flags=re.MULTILIN
 
 
 @pytest.mark.parametrize(("name", "code"), EXAMPLES, ids=[name for name, _ in EXAMPLES])
-def test_the_examples_of_the_page_pass(run, name, code):
+def test_the_examples_of_the_page_pass(run, name, code, monkeypatch):
+    monkeypatch.delenv("KVRAFT_ENDPOINTS")  # one example reads a setting at import time
     status, said = run(code)
 
     assert status == 0, said

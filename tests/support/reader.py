@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -63,16 +64,21 @@ class Reader:
 
     def run(self, command: str) -> str:
         """Run a command that must succeed, and return what a terminal would show."""
-        try:
-            done = subprocess.run(
-                ["sh", "-c", command], cwd=self.folder, env=self.environment, check=False,
-                stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-            )  # fmt: skip
-        finally:
-            for pid in filter(None, (node.pid() for node in self.cluster.nodes)):
-                self._reaper.watch(pid)
-        assert done.returncode == 0, f"$ {command}\n{done.stdout}"
-        return done.stdout
+        # Linux shares the processors between sessions. In pytest's session, a chaos run would
+        # compete with the other test workers, and its verdict could be "too busy".
+        with subprocess.Popen(
+            ["sh", "-c", command], cwd=self.folder, env=self.environment, start_new_session=True,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+        ) as shell:  # fmt: skip
+            try:
+                output, _ = shell.communicate()
+            finally:
+                if shell.returncode is None:  # the test was interrupted
+                    os.killpg(shell.pid, signal.SIGKILL)
+                for pid in filter(None, (node.pid() for node in self.cluster.nodes)):
+                    self._reaper.watch(pid)
+        assert shell.returncode == 0, f"$ {command}\n{output}"
+        return output
 
     def follow(self, text: str, mask: Callable[[str], str] = str) -> str:
         """Save the programs and run the commands of a text, and return their whole output.
