@@ -1,12 +1,15 @@
-"""The tests of `make compat`, which run programs written for etcd against kvraft."""
+"""These tests run programs written for etcd against kvraft."""
 
 import os
-from contextlib import ExitStack
-from functools import cache
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from compat import clusters, tools
+from tests.harness.cluster import Cluster, Tls
+
+from tests.compat.leader_kills import leaders_killed
+from tests.compat.programs import LIMIT_S
+from tests.harness import tools
 
 TIMEOUT_S = 1200
 """The first test that needs a program also installs or compiles it."""
@@ -14,39 +17,37 @@ TIMEOUT_S = 1200
 
 def pytest_collection_modifyitems(items):
     for item in items:
-        if item.path.is_relative_to(tools.HERE):
+        if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.timeout(TIMEOUT_S))
 
 
 @pytest.fixture(scope="session")
-def etcd() -> Path:
-    return tools.etcd_program("etcd")
-
-
-@pytest.fixture(scope="session")
 def etcdctl() -> Path:
-    return tools.etcd_program("etcdctl")
+    return tools.etcdctl()
 
 
 @pytest.fixture(scope="session")
-def build_go(tmp_path_factory):
-    """Return a function that compiles a Go package of this directory, such as `./failover`."""
-    return cache(lambda package: tools.build_go(package, tmp_path_factory.mktemp("go") / "program"))
-
-
-@pytest.fixture(scope="session")
-def new_cluster(request, tmp_path_factory):
+def new_cluster(tmp_path_factory):
     """Return a function that describes a cluster of "kvraft" or "etcd", which `with` starts.
 
+    `tls` is a folder from `issue_certificates`.
     With KVRAFT_TEST_STORE=etcd, etcd replaces kvraft. That setting checks the tests themselves.
     """
 
-    def describe(store, size=3, options=(), tls=None):
-        folder = tmp_path_factory.mktemp(store)
-        if "etcd" in (store, os.environ.get("KVRAFT_TEST_STORE")):
-            etcd = request.getfixturevalue("etcd")
-            return clusters.etcd_cluster(etcd, folder, size, options, tls)
-        return clusters.kvraft_cluster(folder, size, options, tls)
+    @contextmanager
+    def describe(store, size=3, options=(), tls=None, *, fork=True):
+        with Cluster(
+            tmp_path_factory.mktemp(store),
+            size,
+            etcd=tools.etcd() if "etcd" in (store, os.environ.get("KVRAFT_TEST_STORE")) else None,
+            options=options,
+            http=True,
+            metrics=True,
+            tls=tls and Tls(tls / "ca.pem", tls / "server.pem", tls / "server.key"),
+            fork=fork,
+            limit_s=LIMIT_S,
+        ) as cluster:
+            yield cluster.start()
 
     return describe
 
@@ -73,11 +74,11 @@ def store(request, start_cluster, access):
         cluster = start_cluster("kvraft")
     else:
         cluster = start_cluster("kvraft", tls=access.tls)
-        access.close(cluster, request.getfixturevalue("etcdctl"))
+        access.close(cluster)
     if request.param in ("open", "closed"):
         yield cluster
         return
-    with clusters.leaders_killed(cluster, every_s=10) as kills:
+    with leaders_killed(cluster, every_s=10) as kills:
         yield cluster
     print(f"leaders killed: {len(kills)}")
     assert len(kills) >= 2

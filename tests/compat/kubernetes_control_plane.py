@@ -11,10 +11,12 @@ from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
 
 import trustme
-from compat import manual
-from compat.clusters import LIMIT_S, Access, Cluster, addresses, issue_certificates, tls_options
-from compat.tools import environment
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
+
+from tests.compat import manual
+from tests.compat.access import Access, issue_certificates, tls_options
+from tests.compat.programs import LIMIT_S, addresses, environment
 
 LOST_CONNECTION = re.compile(r"error reading from server|connection (reset|refused)|broken pipe")
 """The API server reports these errors if a node of the store is killed during a call to it."""
@@ -41,8 +43,8 @@ def api_server_access(folder: Path, *, is_etcd: bool) -> Access:
 
 def store_flags(store: Cluster, access: Access) -> list[str]:
     """Return the flags that connect the API server to the store, as the manual shows them."""
-    _program, servers = manual.example("docs/etcd.md", "sh", store.endpoints).split()
-    if not store.is_closed:
+    _program, servers = manual.example("docs/etcd.md", "sh", store).split()
+    if not access.is_enabled:
         return [servers]
     names = "--etcd-cafile --etcd-certfile --etcd-keyfile"
     return [*tls_options(access.tls, "kube-apiserver", names), servers.replace("http", "https")]

@@ -1,16 +1,16 @@
 """The manual's examples for etcd's API, with the addresses of a test cluster."""
 
 import re
-from collections.abc import Sequence
 from pathlib import Path
 
 from doc_examples import blocks
+from tests.harness.cluster import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 ADDRESS = re.compile(r"\d+\.\d+\.\d+\.(\d+):\d+")
 
 
-def example(page: str, language: str, endpoints: Sequence[str]) -> str:
-    """Return the page's only block that mentions etcd. Host number N becomes endpoint N."""
+def example(page: str, language: str, cluster: Cluster) -> str:
+    """Return the page's only block that mentions etcd. Host number N becomes node N."""
     (block,) = [each for each in blocks((ROOT / page).read_text(), language) if "etcd" in each]
-    return ADDRESS.sub(lambda found: endpoints[int(found[1]) - 1], block)
+    return ADDRESS.sub(lambda found: cluster[int(found[1]) - 1].endpoint, block)

@@ -2,10 +2,9 @@
 
 import random
 
-from compat.store_pair import ALL_KEYS, StorePair, txn
-
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.kv_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
+from tests.compat.store_pair import ALL_KEYS, StorePair, txn
 
 KEYS = (
     *(b"\0", b"\0\0", b"job", b"job\0", b"job/", b"job/1", b"job/10", b"job/2", b"job0"),

@@ -6,12 +6,12 @@ import struct
 import subprocess
 from contextlib import suppress
 
-from compat import tools
-from compat.clusters import LIMIT_S
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
+from tests.compat.programs import LIMIT_S, environment
+from tests.harness import tools
 
 SETTINGS = """shop.test:{port} {{
     bind 127.0.0.1
@@ -40,11 +40,11 @@ def resolve(port, name):
 
 def test_records_are_resolved_changed_and_removed(start_cluster, tmp_path):
     program, cluster, (port,) = tools.old_coredns(), start_cluster("kvraft", 1), free_ports(1)
-    (endpoint,), key = cluster.endpoints, "/skydns/test/shop/web"
+    endpoint, key = cluster.endpoints, "/skydns/test/shop/web"
     (file := tmp_path / "Corefile").write_text(SETTINGS.format(port=port, endpoint=endpoint))
     with (
         Client(endpoint, timeout=LIMIT_S) as kv,
-        subprocess.Popen([program, "-conf", file], env=tools.environment()) as process,
+        subprocess.Popen([program, "-conf", file], env=environment()) as process,
     ):
         try:
             until(lambda: process.poll() is not None or resolve(port, "shop.test"), LIMIT_S)

@@ -8,9 +8,7 @@ import time
 from contextlib import ExitStack, closing
 
 import pytest
-from compat.random_steps import RandomSteps
-from compat.store_pair import ALL_KEYS, Difference, StorePair, nested_messages, txn
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft.etcd import auth_pb2, election_pb2, lease_pb2, lock_pb2, maintenance_pb2
 from kvraft.etcd.kv_pb2 import (
@@ -26,6 +24,9 @@ from kvraft.etcd.kv_pb2 import (
 from kvraft.etcd.lease_pb2 import LeaseGrantRequest
 from kvraft.etcd.mvcc_pb2 import Event
 from kvraft.etcd.watch_pb2 import WatchResponse
+from tests.compat.programs import endpoints_of
+from tests.compat.random_steps import RandomSteps
+from tests.compat.store_pair import ALL_KEYS, Difference, StorePair, nested_messages, txn
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("KVRAFT_TEST_SEEDS", "1-5").split("-"))
 STEPS = 500
@@ -43,7 +44,7 @@ def new_pair(new_cluster):
         if not clusters:
             described = new_cluster("etcd", 1, ["--unsafe-no-fsync"]), new_cluster("kvraft")
             clusters.extend(map(stack.enter_context, described))
-        return StorePair(clusters[0].endpoints[0], clusters[1].endpoints)
+        return StorePair(clusters[0][0].endpoint, endpoints_of(clusters[1]))
 
     def connect_to_equal_stores():
         with closing(connect()) as pair:

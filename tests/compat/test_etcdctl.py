@@ -12,9 +12,8 @@ from functools import cache
 from typing import NamedTuple
 
 import pytest
-from compat.tools import environment
 
-LIMIT_S = 60
+from tests.compat.programs import LIMIT_S, environment, follower_of
 
 
 class Command(NamedTuple):
@@ -310,7 +309,7 @@ def execute(arguments, command, folder):
 def transcript(etcdctl, cluster, folder, script):
     """Run the script at a follower, and return the status and both outputs of each command."""
     leader = cluster.leader()
-    follower = cluster.endpoints[leader - 1]
+    follower = follower_of(cluster).endpoint
 
     def run(command):
         arguments = shlex.split(command.line.format(**names))
@@ -325,7 +324,7 @@ def transcript(etcdctl, cluster, folder, script):
         ]
         return execute([*limited, *arguments], command, folder)
 
-    names = {"all": ",".join(cluster.endpoints), "leader": cluster.endpoints[leader]}
+    names = {"all": cluster.endpoints, "leader": leader.endpoint}
     names["follower"] = run(Command("endpoint status"))[1].split(", ")[1]
     results = []
     for command in script:

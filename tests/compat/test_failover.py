@@ -1,48 +1,40 @@
 """A Go program counts, locks and watches while the leader is killed every 5 seconds.
 
 Both stores must stay correct. Only kvraft must also answer every call to a surviving node.
-KVRAFT_TEST_FAILOVER_S sets the duration in seconds.
 """
 
 import json
-import os
 import subprocess
 import time
 from collections import Counter
 
 import pytest
-from compat.clusters import LIMIT_S, Cluster, Kill, leaders_killed
-from compat.tools import environment
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
-DURATION_S = float(os.environ.get("KVRAFT_TEST_FAILOVER_S", "120"))
+from tests.compat.leader_kills import Kill, leaders_killed
+from tests.compat.programs import LIMIT_S, endpoints_of, environment
+from tests.harness import tools
+
 COUNTER = "watched/counter"
 LOCKS = ("mutex", "election")
 """The calls that wait for other clients, so that their duration says nothing about the store."""
 
 
-class BusyCluster:
-    """A cluster whose nodes are killed during a burst of writes, so that some are in flight."""
-
-    def __init__(self, cluster: Cluster, program: subprocess.Popen) -> None:
-        self._cluster, self._program = cluster, program
-        self.leader, self.restart = cluster.leader, cluster.restart
-        self.wait_until_ready = cluster.wait_until_ready
-
-    def kill(self, node: int) -> None:
-        print(file=self._program.stdin, flush=True)
-        assert self._program.stdout.readline() == "bursting\n"
-        self._cluster.kill(node)
-
-
-def observe(command: list, cluster: Cluster) -> tuple[dict, list[Kill]]:
+def observe(command: list, cluster: Cluster, duration_s: float) -> tuple[dict, list[Kill]]:
     """Run the program while leaders are killed, and return its report."""
+
+    def kill_during_a_burst_of_writes(node):
+        print(file=program.stdin, flush=True)
+        assert program.stdout.readline() == "bursting\n"
+        node.kill()
+
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, env=environment(), **pipes) as program:
         try:
             assert program.stdout.readline() == "started\n"
-            with leaders_killed(BusyCluster(cluster, program), every_s=5) as kills:
-                time.sleep(DURATION_S)
+            with leaders_killed(cluster, every_s=5, kill=kill_during_a_burst_of_writes) as kills:
+                time.sleep(duration_s)
                 until(lambda: len(kills) >= 2, 3 * LIMIT_S)
             output, _ = program.communicate(timeout=LIMIT_S)
         finally:
@@ -82,10 +74,13 @@ def survives(call: dict, kills: list[Kill]) -> bool:
     return not any(call["end"] >= it.killed_at and call["start"] <= it.ready_at for it in outages)
 
 
-@pytest.mark.parametrize("name", ["kvraft", pytest.param("etcd", marks=pytest.mark.long)])
-def test_clients_stay_correct_while_leaders_are_killed(name, start_cluster, build_go):
-    program, cluster = build_go("./failover"), start_cluster(name)
-    report, kills = observe([program, *cluster.endpoints], cluster)
+@pytest.mark.parametrize(
+    ("name", "duration_s"),
+    [("kvraft", 40), *(pytest.param(it, 120, marks=pytest.mark.long) for it in ("kvraft", "etcd"))],
+)
+def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_cluster):
+    program, cluster = tools.etcd_client("failover"), start_cluster(name)
+    report, kills = observe([program, *endpoints_of(cluster)], cluster, duration_s)
 
     calls = [call for call in report["calls"] if survives(call, kills)]
     failed = Counter(call["error"] for call in calls if call["error"])
@@ -98,6 +93,6 @@ def test_clients_stay_correct_while_leaders_are_killed(name, start_cluster, buil
     )
     check_writes(report["calls"], check_watches(report))
     assert report["overlaps"] == []
-    assert min(increments, *(succeeded[kind] for kind in LOCKS)) > len(cluster.endpoints)
-    if name == "kvraft" and os.environ.get("KVRAFT_TEST_STORE") != "etcd":
+    assert min(increments, *(succeeded[kind] for kind in LOCKS)) > len(cluster)
+    if not cluster.is_etcd:
         assert not failed

@@ -7,14 +7,13 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 from certificate_files import certificates
 from command_line import kvraft
-from compat.clusters import LIMIT_S, addresses
-from compat.tools import environment, etcd_program, run
-from waiting import until
+from tests.harness.cluster import Cluster, Tls
+from tests.harness.waiting import until
 
 from kvraft.cli.data.migration import copying
 from kvraft.cli.data.migration.access import Access
@@ -23,6 +22,8 @@ from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.reading import count_of, paged, range_of
 from kvraft.etcd import kv_pb2
 from kvraft_client import Client
+from tests.compat.programs import LIMIT_S, endpoints_of, environment
+from tests.harness import tools
 
 LEASE = 0x694D77AA9E38260F
 PATIENT = ("--timeout", "60")
@@ -32,14 +33,14 @@ PATIENT = ("--timeout", "60")
 def connect():
     with ExitStack() as stack:
         yield lambda cluster: stack.enter_context(
-            Connection(Access("the store", cluster.endpoints), LIMIT_S)
+            Connection(Access("the store", endpoints_of(cluster)), LIMIT_S)
         )
 
 
 @pytest.fixture
 def control(etcdctl):
     def run(endpoints, *words, **variables):
-        command = [etcdctl, "--command-timeout=60s", f"--endpoints={','.join(endpoints)}", *words]
+        command = [etcdctl, "--command-timeout=60s", f"--endpoints={endpoints}", *words]
         return subprocess.check_output(command, env=environment(**variables), text=True)
 
     return run
@@ -86,8 +87,7 @@ def numbered(count, size=100, prefix=b"/registry/"):
 
 
 def words_of(source, target):
-    source_list, target_list = (",".join(each.endpoints) for each in (source, target))
-    return ["import", "--from-etcd", source_list, "--endpoints", target_list, *PATIENT]
+    return ["import", "--from-etcd", source.endpoints, "--endpoints", target.endpoints, *PATIENT]
 
 
 def test_failovers_of_both_stores_and_a_compaction(start_cluster, connect, control, after_write):
@@ -97,18 +97,16 @@ def test_failovers_of_both_stores_and_a_compaction(start_cluster, connect, contr
     put(etcd, numbered(3_000))
     put(etcd, numbered(300, prefix=b"/registry/events/"), LEASE)
     expected = contents(etcd)
-    for cluster in (source, target):  # the import starts at the leaders, and loses them
-        cluster.leading = cluster.leader()
+    leaders = source.leader(), target.leader()  # the import starts at the leaders, and loses them
     words = words_of(source, target)
-    for position, cluster in ((2, source), (4, target)):
-        words[position] = f"{cluster.endpoints[cluster.leading]},{words[position]}"
+    for position, leader in zip((2, 4), leaders, strict=True):
+        words[position] = f"{leader.endpoint},{words[position]}"
 
     def compact():
         written = json.loads(control(source.endpoints, "put", "elsewhere", "", "-w", "json"))
         control(source.endpoints, "compact", str(written["header"]["revision"]))
 
-    after_write += [compact, lambda: source.kill(source.leading)]
-    after_write += [lambda: target.kill(target.leading)]
+    after_write += [compact, *(leader.kill for leader in leaders)]
     done = kvraft(*words, "--prefix", "/registry/", "-o", "json")
 
     assert done.exit_code == 0, done.output
@@ -136,7 +134,7 @@ def test_writes_during_the_import_and_a_second_run(start_cluster, connect, contr
     with pytest.raises(subprocess.CalledProcessError) as ended:
         control(target.endpoints, *resumed, "-w", "json")
     assert json.loads(ended.value.output)["CompactRevision"] > 0
-    swapped = kvraft("import", "--from-etcd", *target.endpoints, "--endpoints", *source.endpoints)
+    swapped = kvraft("import", "--from-etcd", target.endpoints, "--endpoints", source.endpoints)
     assert (swapped.exit_code, "names an etcd cluster" in swapped.stderr) == (1, True)
 
 
@@ -166,7 +164,7 @@ def test_an_import_and_an_export_that_are_killed_are_finished_later(start_cluste
         first.grant(lease_id, 600)
         put(first, {b"lock/%x" % lease_id: b""}, lease_id)
     importing = words_of(*clusters[:2])
-    exporting = ["export", "--to-etcd", *clusters[2].endpoints, *importing[3:]]
+    exporting = ["export", "--to-etcd", clusters[2].endpoints, *importing[3:]]
 
     for words, target in ((importing, middle), (exporting, last)):
         command, statuses = [sys.executable, "-m", "kvraft", *words], []
@@ -191,19 +189,19 @@ def test_etcdutl_raises_the_revision_by_the_printed_number(
 ):
     source, target = start_cluster("kvraft", 1), start_cluster("etcd", 1)
     put(connect(source), numbered(300))
-    with Client(source.endpoints[0], timeout=LIMIT_S) as kv:
+    with Client(source[0].endpoint, timeout=LIMIT_S) as kv:
         last = kv.raise_revision(5_000)
-    words = ["export", "--endpoints", *source.endpoints, "--to-etcd", *target.endpoints, *PATIENT]
+    words = ["export", "--endpoints", source.endpoints, "--to-etcd", target.endpoints, *PATIENT]
     flags = kvraft(*words).stdout.splitlines()[-1].partition(": ")[2].split()
 
     control(target.endpoints, "snapshot", "save", str(tmp_path / "db"))
-    target.kill(0)
-    shutil.rmtree(data := target.folder / target.option(0, "data-dir"))
-    names = ("name", "initial-cluster", "initial-advertise-peer-urls")
-    flags += [f"--data-dir={data}", *(f"--{name}={target.option(0, name)}" for name in names)]
-    run(etcd_program("etcdutl"), "snapshot", "restore", tmp_path / "db", *flags)
-    target.restart(0)
-    target.wait_until_ready()
+    (node,) = target
+    node.kill()
+    shutil.rmtree(node.data)
+    flags += [f"--data-dir={node.data}", f"--initial-advertise-peer-urls=http://{node.peer}"]
+    flags += [f"--name={node.name}", f"--initial-cluster={node.name}=http://{node.peer}"]
+    subprocess.run([tools.etcdutl(), "snapshot", "restore", tmp_path / "db", *flags], check=True)
+    target.start()
 
     assert contents(connect(target)) == contents(connect(source))
     assert count_of(connect(target), b"")[0] > last
@@ -247,33 +245,16 @@ def test_large_values_after_small_ones_need_little_memory(start_cluster, connect
     assert peak_mib < 200, "the values have 229 MiB"
 
 
-@contextmanager
-def secured_etcd(etcd, folder, files):
-    """Run an etcd that demands client certificates, and whose tokens expire quickly."""
-    client, peer = addresses(2)
-    command = [
-        *(etcd, f"--data-dir={folder}/data", f"--initial-cluster=default=http://{peer}"),
-        *(f"--{each}-client-urls=https://{client}" for each in ("listen", "advertise")),
-        *(f"--{each}-peer-urls=http://{peer}" for each in ("listen", "initial-advertise")),
-        *(f"--cert-file={files['cert']}", f"--key-file={files['key']}", "--client-cert-auth"),
-        *(f"--trusted-ca-file={files['ca']}", "--log-level=fatal", "--bcrypt-cost=4"),
-    ]
-    with subprocess.Popen(command, env=environment()) as process:
-        try:
-            yield f"https://{client}"
-        finally:
-            process.kill()
-
-
-def test_tls_and_a_user(etcd, start_cluster, connect, control, after_write, tmp_path):
+def test_tls_and_a_user(start_cluster, connect, control, after_write, tmp_path):
     files, target = certificates(tmp_path), start_cluster("kvraft", 1)
     tls = {"ETCDCTL_CACERT": files["ca"], "ETCDCTL_CERT": files["cert"]}
     tls["ETCDCTL_KEY"] = files["key"]
     (tmp_path / "password").write_text("secret\n")
-    with secured_etcd(etcd, tmp_path, files) as url:
+    with Cluster(tmp_path, 1, etcd=tools.etcd(), tls=Tls(**files)) as source:
+        url = f"https://{source.start('--bcrypt-cost=4').endpoints}"
 
         def as_root(line):
-            return control([url], "--dial-timeout=60s", *line.split(), ETCDCTL_USER="root:r", **tls)
+            return control(url, "--dial-timeout=60s", *line.split(), ETCDCTL_USER="root:r", **tls)
 
         lease = as_root("lease grant 600").split()[1]
         for line in (
@@ -282,7 +263,7 @@ def test_tls_and_a_user(etcd, start_cluster, connect, control, after_write, tmp_
             *("role grant-permission reader --prefix read app/", "auth enable"),
         ):
             as_root(line)
-        words = ["import", "--from-etcd", url, "--endpoints", target.endpoints[0]]
+        words = ["import", "--from-etcd", url, "--endpoints", target[0].endpoint]
         user = [*words, *PATIENT, "--etcd-user", "mover"]
         for refused, reason in (
             (kvraft(*words, "--timeout", "1"), "check the addresses and the TLS options"),

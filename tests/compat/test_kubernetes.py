@@ -11,15 +11,16 @@ from contextlib import closing
 from urllib.parse import quote
 
 import pytest
-from compat import tools
-from compat.clusters import LIMIT_S
-from compat.kubernetes_control_plane import (
+from tests.harness.waiting import until
+
+from tests.compat.kubernetes_control_plane import (
     STORE_FAILURE,
     ControlPlane,
     api_server_access,
     store_flags,
 )
-from waiting import until
+from tests.compat.programs import LIMIT_S, endpoints_of, environment
+from tests.harness import tools
 
 NAMESPACES = "/api/v1/namespaces"
 PODS, MAPS, EVENTS = (f"{NAMESPACES}/shop/{each}" for each in ("pods", "configmaps", "events"))
@@ -133,7 +134,7 @@ def scale_down_and_delete_the_namespace(plane):
 
 @pytest.fixture(scope="session")
 def programs(request):
-    return getattr(request, "param", tools.kubernetes)()
+    return tools.kubernetes(request.param) if hasattr(request, "param") else tools.kubernetes()
 
 
 @pytest.fixture
@@ -179,9 +180,10 @@ def test_the_control_plane_works_through_restarts_and_compaction(plane):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("programs", [tools.old_kubernetes], indirect=True)
+@pytest.mark.parametrize("programs", ["1.23"], indirect=True)
 @pytest.mark.parametrize("store", ["open", "closed"], indirect=True)
 def test_release_1_23_works(plane):
+    """This release was built with etcd's Go client 3.5.0."""
     plane.restart("--watch-cache=false")
     plane.start_controllers()
     create_a_namespace_once(plane)
@@ -204,9 +206,11 @@ def test_kubeadm_accepts_the_cluster_as_an_external_etcd(programs, store, access
     """
     files = {"caFile": "ca.pem", "certFile": "kube-apiserver.pem", "keyFile": "kube-apiserver.key"}
     external = {name: str(access.tls / file) for name, file in files.items()}
-    external["endpoints"] = [f"https://{each}" for each in store.endpoints]
+    external["endpoints"] = [f"https://{each}" for each in endpoints_of(store)]
     node = {"name": "localhost", "criSocket": f"unix://{tmp_path}/none", "imagePullPolicy": "Never"}
-    release = tools.run(programs / "kubeadm", "version", "-o", "short").strip()
+    release = subprocess.check_output(
+        [programs / "kubeadm", "version", "-oshort"], text=True
+    ).strip()
     settings = {
         "InitConfiguration": {
             "nodeRegistration": node,
@@ -224,7 +228,7 @@ def test_kubeadm_accepts_the_cluster_as_an_external_etcd(programs, store, access
 
     done = subprocess.run(
         [programs / "kubeadm", *words, f"--config={file}"],
-        env=tools.environment(PATH="", KUBEADM_INIT_DRYRUN_DIR=tmp_path),
+        env=environment(PATH="", KUBEADM_INIT_DRYRUN_DIR=tmp_path),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -8,6 +8,7 @@ CONTRIBUTING.md lists the variables that set the size and the duration.
 import os
 import re
 import shlex
+import subprocess
 import sys
 import threading
 import time
@@ -16,22 +17,26 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
-from compat import kubernetes_load as load
-from compat import manual, tools
-from compat.clusters import LIMIT_S, Cluster, Kill, in_background, leaders_killed, tls_options
-from compat.kubernetes_control_plane import (
+from doc_examples import blocks
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import until
+
+from benchmarks.process import memory_mib
+from benchmarks.processor_time import process_s
+from tests.compat import kubernetes_load as load
+from tests.compat import manual
+from tests.compat.access import tls_options
+from tests.compat.kubernetes_control_plane import (
     LOST_CONNECTION,
     STORE_FAILURE,
     ControlPlane,
     api_server_access,
     store_flags,
 )
-from compat.kubernetes_load import Informer, Update
-from doc_examples import blocks
-from waiting import until
-
-from benchmarks.process import memory_mib
-from benchmarks.processor_time import process_s
+from tests.compat.kubernetes_load import Informer, Update
+from tests.compat.leader_kills import Kill, in_background, leaders_killed
+from tests.compat.programs import LIMIT_S
+from tests.harness import tools
 
 NODES = int(os.environ.get("KVRAFT_TEST_KUBE_NODES", "1000"))
 PODS = int(os.environ.get("KVRAFT_TEST_KUBE_PODS", "20000"))
@@ -51,19 +56,17 @@ LISTS = {
 """The informers include the API server's own, with which it authorizes nodes."""
 
 
-class MeteredCluster:
-    """A cluster that keeps the processor time and the peak memory of the nodes that it kills."""
+class Meter:
+    """Measures the processor time and the peak memory of nodes, including those that it kills."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._nodes = cluster, range(len(cluster.endpoints))
-        self.leader, self.restart = cluster.leader, cluster.restart
-        self.wait_until_ready = cluster.wait_until_ready
+        self._nodes = cluster.nodes
         self._ended_s, self._peak_mib = -self._running_s(), 0.0
 
-    def kill(self, node: int) -> None:
-        self._ended_s += process_s(self._cluster.pid(node))
-        self._peak_mib = max(self._peak_mib, memory_mib(self._cluster.pid(node), "VmHWM"))
-        self._cluster.kill(node)
+    def kill(self, node: Node) -> None:
+        self._ended_s += process_s(node.pid)
+        self._peak_mib = max(self._peak_mib, memory_mib(node.pid, "VmHWM"))
+        node.kill()
 
     def report(self, updates: int) -> str:
         used_s = self._ended_s + self._running_s()
@@ -76,18 +79,18 @@ class MeteredCluster:
         )
 
     def _running_s(self) -> float:
-        return sum(process_s(self._cluster.pid(node)) for node in self._nodes)
+        return sum(process_s(node.pid) for node in self._nodes)
 
     def _memory_mib(self, field: str) -> list[float]:
-        return [memory_mib(self._cluster.pid(node), field) for node in self._nodes]
+        return [memory_mib(node.pid, field) for node in self._nodes]
 
 
 def size_the_history_as_in_the_manual(cluster, access):
     examples = blocks((manual.ROOT / "docs/nodes.md").read_text(), "sh")
     (command,) = [each for each in examples if "history_bytes" in each]
-    options = [f"--endpoints={cluster.endpoints[0]}", f"--timeout={LIMIT_S}"]
+    options = [f"--endpoints={cluster[0].endpoint}", f"--timeout={LIMIT_S}"]
     options += tls_options(access.tls, "root", "--ca --cert --key")
-    tools.run(sys.executable, "-m", *shlex.split(command), *options)
+    subprocess.run([sys.executable, "-m", *shlex.split(command), *options], check=True)
 
 
 @pytest.fixture(params=["kvraft", "etcd"])
@@ -101,9 +104,9 @@ def access(name, tmp_path_factory):
 
 
 @pytest.fixture
-def store(name, start_cluster, access, etcdctl):
-    cluster = start_cluster(name, options=OPTIONS[name], tls=access.tls)
-    access.close(cluster, etcdctl)
+def store(name, start_cluster, access):
+    cluster = start_cluster(name, options=OPTIONS[name], tls=access.tls, fork=False)
+    access.close(cluster)
     if name == "kvraft":
         size_the_history_as_in_the_manual(cluster, access)
     return cluster
@@ -130,7 +133,7 @@ def latencies(updates: list[Update]) -> str:
     return f"median {median:.0f} ms, p99 {p99:.0f} ms, longest {took[-1]:.0f} ms"
 
 
-def run_the_load(plane, cluster, informers):
+def run_the_load(plane, cluster, meter, informers):
     """Return the updates of each resource, and the kills, once the informers have caught up."""
     loads = {
         load.LEASES: (load.renewal, NODES, NODES / load.RENEWAL_S),
@@ -140,7 +143,7 @@ def run_the_load(plane, cluster, informers):
         is_over = threading.Event()
         for informer in informers.values():
             stack.enter_context(in_background(lambda each=informer: each.run(is_over), is_over))
-        with leaders_killed(cluster, KILL_EVERY_S) as kills:
+        with leaders_killed(cluster, KILL_EVERY_S, meter.kill) as kills:
             running = {
                 path: threads.submit(load.update_steadily, plane, *each, DURATION_S)
                 for path, each in loads.items()
@@ -161,12 +164,12 @@ def test_a_large_cluster_works_through_leader_kills(name, store, plane):
     informers = {path: Informer(plane, path) for path in (load.NODES, load.LEASES, load.PODS)}
     lists = Counter({who: plane.metric(pattern) for who, pattern in LISTS.items()})
     assert all(lists.values()), lists
-    metered = MeteredCluster(store)
+    meter = Meter(store)
 
-    updates, kills = run_the_load(plane, metered, informers)
+    updates, kills = run_the_load(plane, store, meter, informers)
 
     update_count = sum(map(len, updates.values()))
-    print(metered.report(update_count))
+    print(meter.report(update_count))
     relists = Counter({who: plane.metric(pattern) for who, pattern in LISTS.items()}) - lists
     failed = [each for done in updates.values() for each in done if each.error]
     unexcused = [each for each in failed if not was_in_flight(each, kills)]
@@ -186,7 +189,7 @@ def test_a_large_cluster_works_through_leader_kills(name, store, plane):
         assert [each.error for each in informers.values() if each.error] == []
         assert relists == {}
         assert STORE_FAILURE.findall(plane.log()) == []
-        terms = re.findall(r"leads term \d+", "".join(map(store.log, range(len(store.endpoints)))))
+        terms = re.findall(r"leads term \d+", "".join(node.log for node in store))
         assert len(terms) == 1 + len(kills), terms
         wanted = (NODES / load.RENEWAL_S + POD_UPDATES) * DURATION_S
         assert update_count >= 0.95 * wanted, "the load fell behind"

@@ -12,12 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 from command_line import kvraft
-from compat.clusters import LIMIT_S
-from compat.tools import environment
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchRequest
+from tests.compat.programs import LIMIT_S, environment, follower_of
 
 pytestmark = pytest.mark.long
 
@@ -26,8 +25,8 @@ BATCH = 128
 RANGE = {"key": b"/events/", "range_end": b"/events0"}
 
 
-def channel_to(cluster, node):
-    return grpc.insecure_channel(cluster.endpoints[node], [("grpc.max_receive_message_length", -1)])
+def channel_to(node):
+    return grpc.insecure_channel(node.endpoint, [("grpc.max_receive_message_length", -1)])
 
 
 def fill(cluster):
@@ -37,34 +36,34 @@ def fill(cluster):
             request.success.add(request_put={"key": b"/events/%07d" % number, "value": bytes(100)})
         kv.Txn(request, timeout=LIMIT_S)
 
-    with channel_to(cluster, cluster.leader()) as channel, ThreadPoolExecutor(4) as pool:
+    with channel_to(cluster.leader()) as channel, ThreadPoolExecutor(4) as pool:
         kv = kv_pb2_grpc.KVStub(channel)
         list(pool.map(write, range(0, KEYS, BATCH)))
-    assert [count(cluster, node) for node in range(3)] == [KEYS] * 3
+    assert [count(node) for node in cluster] == [KEYS] * 3
 
 
-def count(cluster, node):
-    with channel_to(cluster, node) as channel:
+def count(node):
+    with channel_to(node) as channel:
         request = kv_pb2.RangeRequest(**RANGE, count_only=True)
         return kv_pb2_grpc.KVStub(channel).Range(request, timeout=LIMIT_S).count
 
 
-def status(cluster, node):
-    with channel_to(cluster, node) as channel:
+def status(node):
+    with channel_to(node) as channel:
         stub = maintenance_pb2_grpc.MaintenanceStub(channel)
         return stub.Status(maintenance_pb2.StatusRequest(), timeout=LIMIT_S)
 
 
-def start(etcdctl, endpoints, *words):
-    command = [etcdctl, "--endpoints", ",".join(endpoints), "--command-timeout=60s", *words]
+def start(etcdctl, node, *words):
+    command = [etcdctl, "--endpoints", node.endpoint, "--command-timeout=60s", *words]
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment())
 
 
 def check_all_gone(cluster, term):
-    assert [count(cluster, node) for node in range(3)] == [0] * 3
-    hashed = json.loads(kvraft("--endpoints", cluster.endpoints[0], "hash", "-o", "json").stdout)
+    assert [count(node) for node in cluster] == [0] * 3
+    hashed = json.loads(kvraft("--endpoints", cluster[0].endpoint, "hash", "-o", "json").stdout)
     assert (len(hashed["hashes"]), hashed["equal"]) == (3, True)
-    assert [status(cluster, node).raftTerm for node in range(3)] == [term] * 3
+    assert [status(node).raftTerm for node in cluster] == [term] * 3
 
 
 @pytest.mark.parametrize("kind", ["kvraft", "etcd"])
@@ -72,15 +71,15 @@ def test_a_large_delete_is_atomic_and_causes_no_election(start_cluster, etcdctl,
     cluster = start_cluster(kind)
     fill(cluster)
     leader = cluster.leader()
-    term, follower, seen = status(cluster, leader).raftTerm, (leader + 1) % 3, set()
-    with channel_to(cluster, follower) as channel:
+    term, follower, seen = status(leader).raftTerm, follower_of(cluster), set()
+    with channel_to(follower) as channel:
         kv = kv_pb2_grpc.KVStub(channel)
         counting = kv_pb2.RangeRequest(**RANGE, count_only=True, serializable=True)
         creation = WatchRequest(create_request=RANGE)
         watch = watch_pb2_grpc.WatchStub(channel).Watch(iter([creation]), timeout=LIMIT_S)
         assert next(watch).created
         begun = time.monotonic()
-        deleting = start(etcdctl, [cluster.endpoints[leader]], "del", "--prefix", "/events/")
+        deleting = start(etcdctl, leader, "del", "--prefix", "/events/")
 
         def is_done():
             if kind == "kvraft":  # etcd's count visits every key, which would distort its time
@@ -105,18 +104,17 @@ def test_a_large_delete_outlives_its_leader(start_cluster, etcdctl):
     cluster = start_cluster("kvraft")
     fill(cluster)
     leader = cluster.leader()
-    follower, before = (leader + 1) % 3, status(cluster, leader)
-    deleting = start(etcdctl, [cluster.endpoints[follower]], "del", "--prefix", "/events/")
+    follower, before = follower_of(cluster), status(leader)
+    deleting = start(etcdctl, follower, "del", "--prefix", "/events/")
 
     def is_applying():
-        now = status(cluster, leader)
+        now = status(leader)
         assert now.header.revision == before.header.revision, "the delete was too fast"
-        return now.raftIndex > now.raftAppliedIndex and status(cluster, leader) == now
+        return now.raftIndex > now.raftAppliedIndex and status(leader) == now
 
     until(is_applying, LIMIT_S)
-    cluster.kill(leader)
+    leader.kill()
     assert int(deleting.communicate()[0]) == KEYS
-    cluster.restart(leader)
-    cluster.wait_until_ready()
+    cluster.start()
 
     check_all_gone(cluster, before.raftTerm + 1)

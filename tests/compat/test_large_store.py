@@ -9,7 +9,6 @@ needs 12 GiB of memory and 25 GiB in the temporary directory:
 import json
 import os
 import resource
-import shutil
 import threading
 import time
 from contextlib import contextmanager, suppress
@@ -17,16 +16,14 @@ from itertools import count
 from pathlib import Path
 
 import grpc
-import processes
 import pytest
 from command_line import kvraft
-from compat.clusters import in_background
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
-from benchmarks.private_cluster import leader, memory_mib, private_cluster, status
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
+from benchmarks.process import memory_mib
 from kvraft.etcd import kv_pb2, kv_pb2_grpc
+from tests.compat.leader_kills import in_background
 
 MIB = int(os.environ.get("KVRAFT_TEST_MIB") or 48)
 MEMORY_MIB = 256 + MIB * 15 // 8
@@ -114,15 +111,18 @@ def cluster():
     before = resource.getrlimit(resource.RLIMIT_RSS)
     resource.setrlimit(resource.RLIMIT_RSS, (MEMORY_MIB << 20, before[1]))
     try:
-        with private_cluster() as cluster:
-            processes.start(cluster)
-            yield cluster
+        with Cluster(fork=False, limit_s=LIMIT_S) as cluster:
+            yield cluster.start()
     finally:
         resource.setrlimit(resource.RLIMIT_RSS, before)
 
 
 def status_of(node):
-    return until(lambda: [found] if not (found := status(node)).error else None, LIMIT_S)[0]
+    return until(lambda: [found] if not (found := node.status()).error else None, LIMIT_S)[0]
+
+
+def memory_of(node):
+    return memory_mib(node.pid, "VmRSS"), memory_mib(node.pid, "VmHWM")
 
 
 def command(cluster, *words):
@@ -163,7 +163,7 @@ def phase(name, cluster, store):
     with largest_files(cluster) as largest:
         yield
     took_s, nodes = time.monotonic() - begun, [status_of(node) for node in cluster.nodes]
-    memory = [memory_mib(node) for node in cluster.nodes]
+    memory = [memory_of(node) for node in cluster.nodes]
     longest = f"{max(store.single_s) * 1000:.0f} ms" if store.single_s else "none"
     print(
         f"\n{name}: {took_s:.1f} s, {max(node.term for node in nodes) - term} new terms, "
@@ -183,12 +183,12 @@ def phase(name, cluster, store):
 
 
 def refill_follower(cluster, store):
-    leading, _ = leader(cluster)
+    leading = cluster.leader()
     follower = next(node for node in cluster.nodes[1:] if node != leading)
     with store.single_writes():
-        processes.kill([follower])
-        shutil.rmtree(follower.data)
-        wait_until_ready(cluster, local_cluster.start(cluster, rejoin=[follower.name]))
+        follower.kill()
+        follower.wipe()
+        cluster.start()
         committed = status_of(leading).commit_index
         until(lambda: status_of(follower).applied_index >= committed, LIMIT_S)
     assert status_of(follower).counters["snapshots_installed"] >= 1
@@ -196,19 +196,16 @@ def refill_follower(cluster, store):
 
 def restore_one_node(cluster, backup):
     """Replace the cluster with a single node that starts from the backup; return its status."""
-    processes.kill(cluster.nodes)
+    cluster.kill()
     for node in cluster.nodes:
-        shutil.rmtree(node.data)
-    single = local_cluster.describe(cluster.directory / "single", 1, cluster.nodes[0].client_port)
-    begun = time.monotonic()
-    try:
-        wait_until_ready(single, local_cluster.restore(single, backup))
-        now, peak = memory_mib(single.nodes[0])
-        print(f"\nrestore: {time.monotonic() - begun:.1f} s, {now:.0f} MiB, {peak:.0f} at the peak")
-        assert peak < MEMORY_MIB
-        return status_of(single.nodes[0])
-    finally:
-        local_cluster.stop(list(single.nodes))
+        node.wipe()
+    single, begun = cluster.add("single"), time.monotonic()
+    single.serve("--single", "--restore", str(backup))
+    cluster.wait_ready()
+    now, peak = memory_of(single)
+    print(f"\nrestore: {time.monotonic() - begun:.1f} s, {now:.0f} MiB, {peak:.0f} at the peak")
+    assert peak < MEMORY_MIB
+    return status_of(single)
 
 
 @pytest.mark.timeout(1200 + MIB)
@@ -219,7 +216,7 @@ def test_a_large_store_loads_restarts_and_refills_a_follower(cluster):
         store.write(range(BATCH))
         with phase("load", cluster, store), store.single_writes():
             store.write_share(1)
-        full = status_of(leader(cluster)[0])
+        full = status_of(cluster.leader())
         assert full.state_bytes >> 20 == MIB - 1
         with phase("overwrite until all have a snapshot", cluster, store), store.single_writes():
             while any(status_of(node).snapshot_index < full.commit_index for node in cluster.nodes):
@@ -227,8 +224,8 @@ def test_a_large_store_loads_restarts_and_refills_a_follower(cluster):
         with phase("overwrite to lengthen the log", cluster, store), store.single_writes():
             store.write_share(0.25)
         with phase("kill and restart all nodes", cluster, store):
-            processes.kill(cluster.nodes)
-            processes.start(cluster)
+            cluster.kill()
+            cluster.start()
         store.write([0])  # waits until the channel has connected again
         with phase("refill an empty follower", cluster, store):
             refill_follower(cluster, store)
@@ -236,9 +233,9 @@ def test_a_large_store_loads_restarts_and_refills_a_follower(cluster):
             hashes = command(cluster, "hash")
         assert (len(hashes["hashes"]), hashes["equal"]) == (3, True)
         with phase("backup", cluster, store), store.single_writes():
-            saved = command(cluster, "snapshot", "save", str(cluster.directory / "backup"))
+            saved = command(cluster, "snapshot", "save", str(cluster.folder / "backup"))
         assert saved["bytes"] > full.state_bytes
         with phase("read all keys", cluster, store):
             store.verify()
-    restored = restore_one_node(cluster, cluster.directory / "backup")
+    restored = restore_one_node(cluster, cluster.folder / "backup")
     assert (restored.keys, restored.state_bytes) == (KEYS, full.state_bytes)

@@ -4,10 +4,10 @@ import secrets
 import subprocess
 
 import pytest
-from compat import tools
-from compat.clusters import LIMIT_S, Access
 
-from kvraft_client import Client
+from tests.compat.access import Access
+from tests.compat.programs import LIMIT_S, environment, follower_of
+from tests.harness import tools
 
 LOGIN_TTL_S = 2
 DURATION_S = 15
@@ -36,39 +36,40 @@ print(len(tokens))
 """
 
 
-@pytest.fixture
-def cluster(start_cluster, etcdctl):
-    cluster = start_cluster("kvraft", options=["--login-ttl-s", str(LOGIN_TTL_S)])
-    with Client(cluster.endpoints, timeout=LIMIT_S) as kv:
-        kv.access.set_role("app", ["read,write app/", "read,write /service/"])
-        kv.access.set_role("backup", "backup")
-    users = [f"user add {name}:{PASSWORD}" for name in ("app", "backup")]
-    roles = [f"user grant-role {name} {name}" for name in ("app", "backup")]
-    Access([*users, *roles]).close(cluster, etcdctl)
-    return cluster
+@pytest.fixture(scope="module")
+def cluster(new_cluster):
+    with new_cluster("kvraft", options=["--login-ttl-s", str(LOGIN_TTL_S)]) as cluster:
+        with cluster.client() as kv:
+            kv.access.set_role("app", ["read,write app/", "read,write /service/"])
+            kv.access.set_role("backup", "backup")
+        users = [f"user add {name}:{PASSWORD}" for name in ("app", "backup")]
+        roles = [f"user grant-role {name} {name}" for name in ("app", "backup")]
+        Access([*users, *roles]).close(cluster)
+        yield cluster
 
 
 def run(*command):
-    options = {"env": tools.environment(), "timeout": LIMIT_S, "text": True}
+    options = {"env": environment(), "timeout": LIMIT_S, "text": True}
     return subprocess.run(command, capture_output=True, check=False, **options)
 
 
-def follower_of(cluster):
-    """Return the endpoint of a follower, which can answer a login before it has applied it."""
-    return cluster.endpoints[cluster.leader() - 1]
+@pytest.fixture
+def follower(cluster):
+    """The endpoint of a follower, which can answer a login before it has applied it."""
+    return follower_of(cluster).endpoint
 
 
-def test_the_go_client_logs_in_again_without_a_failed_call(cluster, build_go):
-    done = run(build_go("./logins"), follower_of(cluster), "app", PASSWORD, f"{DURATION_S}s")
+def test_the_go_client_logs_in_again_without_a_failed_call(follower):
+    done = run(tools.etcd_client("logins"), follower, "app", PASSWORD, f"{DURATION_S}s")
 
     assert done.returncode == 0, done.stderr
     rounds, logins = map(int, done.stdout.split())
     assert rounds > logins > 4
 
 
-def test_patroni_logs_in_again_and_keeps_its_leader_key(cluster):
-    python = tools.python() / "python"
-    done = run(python, "-c", PATRONI, follower_of(cluster), PASSWORD, str(DURATION_S))
+def test_patroni_logs_in_again_and_keeps_its_leader_key(follower):
+    python = tools.patroni() / "python"
+    done = run(python, "-c", PATRONI, follower, PASSWORD, str(DURATION_S))
 
     assert done.returncode == 0, done.stderr
     assert int(done.stdout) > 2
@@ -78,7 +79,7 @@ def test_patroni_logs_in_again_and_keeps_its_leader_key(cluster):
 
 def test_etcdctl_takes_a_backup_with_the_backup_right_alone(cluster, etcdctl, tmp_path):
     def control(user, *words):
-        options = [f"--endpoints={cluster.endpoints[0]}", f"--user={user}:{PASSWORD}"]
+        options = [f"--endpoints={cluster[0].endpoint}", f"--user={user}:{PASSWORD}"]
         return run(etcdctl, *options, f"--dial-timeout={LIMIT_S}s", *words)
 
     assert control("backup", "snapshot", "save", tmp_path / "backup").returncode == 0

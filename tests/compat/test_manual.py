@@ -8,11 +8,12 @@ import pytest
 import yaml
 from closable import wait_until_closable
 from command_line import kvraft
-from compat import manual, tools
-from compat.clusters import addresses
-from compat.tools import environment
 from guide import Page, Shell, addresses_of
-from machines import Machines
+from tests.harness.cluster import Cluster
+
+from tests.compat import manual
+from tests.compat.programs import environment
+from tests.harness import tools
 
 PAGE = Page("etcd.md")
 (CONNECT,) = PAGE.take("Connecting")
@@ -46,13 +47,12 @@ def test_every_block_of_the_etcd_page_has_a_test():
 
 @pytest.fixture
 def node(tmp_path):
-    machines = Machines(tmp_path, "n1")
-    yield machines["n1"]
-    machines.end()
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster[0]
 
 
 def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etcdctl, tmp_path):
-    places = addresses_of([node.endpoint] * 3) | {"10.0.0.1:4381": addresses(1)[0]}
+    places = addresses_of([node.endpoint] * 3) | {"10.0.0.1:4381": node.http}
     places |= dict.fromkeys(("/etc/kvraft", "/etc/patroni"), tmp_path)
     shell = Shell(tmp_path, places, [etcdctl.parent])
     _, client_tls = SECURITY.take("Enabling TLS", ["toml"])
@@ -60,7 +60,8 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
     *_, certificate = SECURITY.take("3. Give each user a credential")
 
     def start(settings, *options):
-        node.stop()
+        if node.is_running:
+            node.stop()
         (file := tmp_path / "kvraft.toml").write_text(shell.here(settings))
         node.serve("--single", "--config", str(file), *options)
         shell.run("kvraft list --keys-only")
@@ -78,7 +79,7 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
 
     settings = yaml.safe_load(shell.here(PATRONI))["etcd3"]
     settings["password"] = (tmp_path / "patroni.password").read_text().strip()
-    patroni = [tools.python() / "python", "-c", TAKE_THE_LEAD]
+    patroni = [tools.patroni() / "python", "-c", TAKE_THE_LEAD]
     subprocess.run(patroni, input=json.dumps(settings), env=environment(), text=True, check=True)
     shell.run(certificate.partition("\n")[2].replace("reports", "kube-apiserver"))
     as_api_server = "ETCDCTL_USER= ETCDCTL_PASSWORD= etcdctl"
@@ -110,10 +111,10 @@ def test_a_key_imported_from_etcd_is_read_with_etcdctl(start_cluster, etcdctl):
     def control(*words):
         return subprocess.check_output([etcdctl, *words], env=environment(), text=True)
 
-    control("--endpoints", source.endpoints[0], "put", "seat/14C", "alice")
-    _kvraft, *importing = manual.example("docs/moving.md", "sh", source.endpoints).split()
-    done = kvraft(*importing, KVRAFT_ENDPOINTS=target.endpoints[0])
-    _prompt, _etcdctl, *reading = manual.example("README.md", "console", target.endpoints).split()
+    control("--endpoints", source[0].endpoint, "put", "seat/14C", "alice")
+    _kvraft, *importing = manual.example("docs/moving.md", "sh", source).split()
+    done = kvraft(*importing, KVRAFT_ENDPOINTS=target[0].endpoint)
+    _prompt, _etcdctl, *reading = manual.example("README.md", "console", target).split()
 
     assert done.exit_code == 0, done.output
     assert control(*reading) == "seat/14C\nalice\n"

@@ -16,12 +16,15 @@ from pathlib import Path
 
 import pytest
 import trustme
-from compat import manual, tools
-from compat.clusters import LIMIT_S, Access, in_background, issue_certificates, tls_options
-from compat.kubernetes_control_plane import ControlPlane
-from compat.test_patroni import LOGIN, Member, replicate_a_row
-from required_programs import require
-from waiting import until
+from tests.harness.waiting import until
+
+from tests.compat import manual
+from tests.compat.access import Access, issue_certificates, tls_options
+from tests.compat.kubernetes_control_plane import ControlPlane
+from tests.compat.leader_kills import in_background
+from tests.compat.programs import LIMIT_S, endpoints_of, environment
+from tests.compat.test_patroni import LOGIN, Member, replicate_a_row
+from tests.harness import tools
 
 GUIDE = (manual.ROOT / "docs/moving-from-etcd.md").read_text()
 SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))
@@ -42,17 +45,17 @@ class Operator:
     """Runs the guide's commands in the folder of the certificates."""
 
     def __init__(self, folder, start_cluster):
-        require("bash", "jq")
+        tools.require("jq")
         self.folder, self._start_cluster = folder, start_cluster
         self.etcd, self.kvraft = (start_cluster(it, tls=folder) for it in ("etcd", "kvraft"))
-        programs = [tools.etcd_program(each).parent for each in ("etcdctl", "etcdutl")]
+        programs = tools.etcdctl().parent, tools.etcdutl().parent
         self.path = [Path(sys.executable).parent, *programs]
 
     def follow(self, heading, number=0, **variables):
         """Run one of a section's blocks, and return its output."""
 
         def address(found):
-            return (self.kvraft, self.etcd)[int(found[1])].endpoints[int(found[2]) - 1]
+            return (self.kvraft, self.etcd)[int(found[1])][int(found[2]) - 1].endpoint
 
         setup = re.sub(r"10\.0\.(\d)\.(\d):\d+", address, blocks_of("Preparation")[0])
         setup += f'kvraft() {{ command kvraft --timeout {LIMIT_S} "$@"; }}\n'
@@ -62,7 +65,7 @@ class Operator:
         done = subprocess.run(
             ["bash", "-ec", setup + blocks_of(heading)[number]],
             cwd=self.folder,
-            env=tools.environment(PATH=path, **patience, **variables),
+            env=environment(PATH=path, **patience, **variables),
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -74,37 +77,32 @@ class Operator:
 
     def prepare(self, commands):
         """Close both stores. `commands` create the program's user in etcd."""
-        Access(commands, self.folder).close(self.etcd, tools.etcd_program("etcdctl"))
+        Access(commands, self.folder).close(self.etcd)
         self.follow("Closing kvraft")
 
     def replace_etcd(self):
-        for node in range(len(self.etcd.endpoints)):
-            self.etcd.kill(node)
+        self.etcd.kill()
         self.etcd = self._start_cluster("etcd", tls=self.folder)
         self.follow("An empty etcd")
 
     def raise_revision(self):
-        etcd, nodes = self.etcd, range(len(self.etcd.endpoints))
         self.follow("Raising etcd's revision")
 
         def restore(node):
-            etcd.kill(node)
-            data = etcd.folder / etcd.option(node, "data-dir")
-            data.rename(data.with_suffix(".old"))
+            node.kill()
+            node.data.rename(node.data.with_suffix(".old"))
             self.follow(
                 "Raising etcd's revision",
                 1,
-                NAME=etcd.option(node, "name"),
-                INITIAL_CLUSTER=etcd.option(node, "initial-cluster"),
-                PEER_URL=etcd.option(node, "initial-advertise-peer-urls"),
-                NEW_DATA_DIR=data,
+                NAME=node.name,
+                INITIAL_CLUSTER=",".join(f"{it.name}=http://{it.peer}" for it in self.etcd),
+                PEER_URL=f"http://{node.peer}",
+                NEW_DATA_DIR=node.data,
             )
 
         with ThreadPoolExecutor() as hosts:
-            list(hosts.map(restore, nodes))
-        for node in nodes:
-            etcd.restart(node)
-        etcd.wait_until_ready()
+            list(hosts.map(restore, self.etcd))
+        self.etcd.start()
 
 
 @pytest.mark.long
@@ -123,7 +121,7 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
     files = tls_options(folder, "kube-apiserver", "--etcd-cafile --etcd-certfile --etcd-keyfile")
 
     def servers(store):
-        return "--etcd-servers=" + ",".join(f"https://{each}" for each in store.endpoints)
+        return "--etcd-servers=" + ",".join(f"https://{each}" for each in endpoints_of(store))
 
     def create(numbers):
         maps = [
@@ -200,7 +198,7 @@ def test_patroni_moves_there_and_back(start_cluster):
         issue_for_patroni(folder)
         (folder / "password").write_text(os.urandom(8).hex())
         (folder / "patroni.password").write_text(LOGIN["password"] + "\n")
-        operator, programs = Operator(folder, start_cluster), tools.python()
+        operator, programs = Operator(folder, start_cluster), tools.patroni()
         operator.path.append(programs)
         operator.prepare(
             [
@@ -210,7 +208,7 @@ def test_patroni_moves_there_and_back(start_cluster):
                 "user grant-role patroni shop",
             ]
         )
-        members = [Member(name, folder, programs, operator.etcd) for name in ("one", "two")]
+        members = [Member(name, folder, programs, operator.etcd, LOGIN) for name in ("one", "two")]
         primary, replica = members
         control = {"PATRONICTL_CONFIG_FILE": folder / "one.yml"}
 
@@ -218,7 +216,7 @@ def test_patroni_moves_there_and_back(start_cluster):
             files = {"cacert": "ca.pem", "cert": "patroni.pem", "key": "patroni.key"}
             for member in started:
                 settings = json.loads((path := folder / f"{member.name}.yml").read_text())
-                settings["etcd3"] = {"hosts": store.endpoints, "protocol": "https", **LOGIN}
+                settings["etcd3"] = {"hosts": endpoints_of(store), "protocol": "https", **LOGIN}
                 settings["etcd3"] |= {name: str(folder / file) for name, file in files.items()}
                 path.write_text(json.dumps(settings))
                 member.start()
@@ -270,7 +268,7 @@ def test_patroni_moves_there_and_back(start_cluster):
         assert "maintenance mode" not in primary.control("list").lower()
 
 
-def test_the_tables_name_flags_and_metrics_that_exist(etcd):
+def test_the_tables_name_flags_and_metrics_that_exist():
     def column(heading, number):
         rows = [line.split("|") for line in SECTIONS[heading].splitlines() if line[:3] == "| `"]
         assert rows
@@ -279,7 +277,7 @@ def test_the_tables_name_flags_and_metrics_that_exist(etcd):
     def words_of(page):
         return set(re.findall(r"[\w-]+", (manual.ROOT / "docs/reference" / page).read_text()))
 
-    usage = subprocess.run([etcd, "--help"], capture_output=True, text=True, check=False)
+    usage = subprocess.run([tools.etcd(), "--help"], capture_output=True, text=True, check=False)
     assert column("Equivalent flags", 1) <= set((usage.stdout + usage.stderr).split())
     assert column("Equivalent flags", 2) <= words_of("settings.md")
     assert column("Equivalent metrics", 2) <= words_of("metrics.md")

@@ -3,21 +3,20 @@
 import subprocess
 
 import pytest
-from compat import tools
-from required_programs import require
+
+from tests.compat.programs import environment
+from tests.harness import tools
 
 
-@pytest.mark.parametrize("release", ["3.4", "3.5.0"])
-def test_an_old_client_writes_watches_and_gets_the_status(start_cluster, tmp_path, release):
-    require("go")
-    tools.run("go", "-C", f"old_clients/{release}", "build", "-o", tmp_path / "program")
-    (endpoint,) = start_cluster("kvraft", 1).endpoints
+@pytest.mark.parametrize("release", tools.OLD_ETCD_CLIENTS)
+def test_an_old_client_writes_watches_and_gets_the_status(start_cluster, release):
+    program, endpoint = tools.old_etcd_client(release), start_cluster("kvraft", 1).endpoints
 
     done = subprocess.run(
-        [tmp_path / "program", f"http://{endpoint}"],
+        [program, f"http://{endpoint}"],
         capture_output=True,
         text=True,
-        env=tools.environment(),
+        env=environment(),
         check=False,
     )
 

@@ -16,10 +16,14 @@ from pathlib import Path
 import postgres_programs
 import pytest
 import yaml
-from compat import manual, tools
-from compat.clusters import LIMIT_S, Access, addresses, in_background
 from guide import Page, Shell
-from waiting import until
+from tests.harness.waiting import until
+
+from tests.compat import manual
+from tests.compat.access import Access
+from tests.compat.leader_kills import in_background
+from tests.compat.programs import LIMIT_S, addresses, environment
+from tests.harness import tools
 
 TTL_S = 20
 """The shortest leader lease that Patroni accepts."""
@@ -32,16 +36,16 @@ FAILSAFE = "continue to run as a leader because failsafe mode is enabled"
 class Member:
     """A Patroni process and its PostgreSQL server."""
 
-    def __init__(self, name, folder, programs, store):
+    def __init__(self, name, folder, programs, store, login):
         self.name, self._folder, self._programs = name, folder, programs
         self._address, self._api = addresses(2)
         self._password = folder.joinpath("password").read_text()
         users = {"superuser": "admin", "replication": "replicator"}
-        shown = yaml.safe_load(manual.example("docs/etcd.md", "yaml", store.endpoints))
+        shown = yaml.safe_load(manual.example("docs/etcd.md", "yaml", store))
         settings = {
             "scope": "shop",
             "name": name,
-            "etcd3": {"hosts": shown["etcd3"]["hosts"], **(LOGIN if store.is_closed else {})},
+            "etcd3": {"hosts": shown["etcd3"]["hosts"], **login},
             "restapi": {"listen": self._api, "connect_address": self._api},
             "watchdog": {"mode": "off"},
             "bootstrap": {
@@ -72,7 +76,7 @@ class Member:
             self.process = subprocess.Popen(
                 [self._programs / "patroni", f"{self.name}.yml"],
                 cwd=self._folder,
-                env=tools.environment(),
+                env=environment(),
                 stdout=log,
                 stderr=log,
                 **postgres_programs.unprivileged(self._folder),
@@ -97,14 +101,14 @@ class Member:
     def control(self, *arguments):
         """Run patronictl, and return its output."""
         command = [self._programs / "patronictl", "-c", self.settings]
-        return subprocess.check_output([*command, *arguments], env=tools.environment(), text=True)
+        return subprocess.check_output([*command, *arguments], env=environment(), text=True)
 
     def query(self, statement):
         """Return the result, or None if the statement fails."""
         url = f"postgresql://admin@{self._address}/postgres?connect_timeout=5"
         done = subprocess.run(
             [postgres_programs.programs() / "psql", "-XAqt", "-c", statement, url],
-            env=tools.environment(PGPASSWORD=self._password),
+            env=environment(PGPASSWORD=self._password),
             capture_output=True,
             text=True,
             check=False,
@@ -132,7 +136,7 @@ class Member:
 @pytest.fixture(scope="session")
 def programs():
     postgres_programs.programs()
-    return tools.python()
+    return tools.patroni()
 
 
 @pytest.fixture
@@ -150,13 +154,14 @@ def access():
 
 
 @pytest.fixture
-def members(programs, store):
+def members(programs, store, access):
     """Two members that start at once. The test fails if both are ever primaries."""
     with ExitStack() as stack:
         # PostgreSQL's user may be unable to enter pytest's directory.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvraft-patroni-")))
         folder.joinpath("password").write_text(secrets.token_hex())
-        one, two = (Member(name, folder, programs, store) for name in ("one", "two"))
+        login = LOGIN if access.is_enabled else {}
+        one, two = (Member(name, folder, programs, store, login) for name in ("one", "two"))
         for member in (one, two):
             member.start()
             stack.callback(lambda member=member: print(*member.log().splitlines()[-3:], sep="\n"))
@@ -239,11 +244,11 @@ def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members, store, req
     assert [line for member in members for line in STORE_FAILURE.findall(member.log())] == []
 
     if request.node.callspec.params["store"] == "closed":  # one run of the manual is enough
-        shell = Shell(tmp_path, {}, [tools.python(), request.getfixturevalue("etcdctl").parent])
+        shell = Shell(tmp_path, {}, [tools.patroni(), tools.etcdctl().parent])
         shell.variables |= {
             "PATRONICTL_CONFIG_FILE": str(second.settings),
             "ETCDCTL_USER": ADMINISTRATOR,
-            **dict.fromkeys(("ETCDCTL_ENDPOINTS", "KVRAFT_ENDPOINTS"), ",".join(store.endpoints)),
+            **dict.fromkeys(("ETCDCTL_ENDPOINTS", "KVRAFT_ENDPOINTS"), store.endpoints),
         }
         since = len(second.log())
         password = change_the_password(shell, members)
@@ -265,8 +270,8 @@ def test_failsafe_mode_keeps_the_primary_when_an_outdated_node_returns_first(mem
     replicate_a_row(first, second, 1)
     until(lambda: all(each.knows_failsafe_members(members) for each in members), LIMIT_S)
 
-    outdated, *others = range(len(store.endpoints))
-    store.kill(outdated)
+    outdated, *others = store
+    outdated.kill()
     store.leader()
     first.control("switchover", "--leader", first.name, "--candidate", second.name, "--force")
     replicate_a_row(second, first, 2)
@@ -281,15 +286,12 @@ def test_failsafe_mode_keeps_the_primary_when_an_outdated_node_returns_first(mem
         until(are_over, LIMIT_S)
 
     since = len(second.log())
-    for node in others:
-        store.kill(node)
+    store.kill(others)
     run_failsafe_cycles(1)
-    store.restart(outdated)
+    outdated.start()
     run_failsafe_cycles(4)
     assert second.query("select count(*) from t") == "2"
 
-    for node in others:
-        store.restart(node)
-    store.wait_until_ready()
+    store.start()
     replicate_a_row(second, first, 3)
     assert "demot" not in second.log()[since:].lower()

@@ -1,19 +1,19 @@
 """Puts, large ranges and watches through each proxy's usual gRPC configuration."""
 
 import os
-import shutil
 import subprocess
 from contextlib import contextmanager
 
 import grpc
 import nginx
 import pytest
-from compat import clusters, tools
-from required_programs import missing, require
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
 from kvraft_chaos.machine import free_ports
+from tests.compat.access import issue_certificates
+from tests.compat.programs import environment
+from tests.harness import tools
 
 CADDY = """{{
     admin off
@@ -71,30 +71,26 @@ def node(request, new_cluster, tmp_path_factory):
     """Yield the address of a node that also serves HTTP, and the file of its CA if it has TLS."""
     tls, options = None, ()
     if request.param == "tls":
-        tls = clusters.issue_certificates(tmp_path_factory.mktemp("tls"))
+        tls = issue_certificates(tmp_path_factory.mktemp("tls"))
         options = ("--client-tls-auth", "none")
     with new_cluster("kvraft", 1, options, tls) as cluster:
-        yield cluster.endpoints[0], tls and tls / "ca.pem"
+        yield cluster[0].endpoint, tls and tls / "ca.pem"
 
 
 @contextmanager
 def proxy_before(name, node, folder):
     settings, plain, secure, arguments = PROXIES[name]
-    program = (
-        tools.caddy() if name == "caddy" else shutil.which(name, path=f"/usr/sbin:{os.defpath}")
-    )
-    if program is None:
-        missing(name)
+    program = tools.caddy() if name == "caddy" else tools.require(name)
     (port,), (address, ca) = free_ports(1), node
     paths = " ".join(f"{each}_temp_path {folder}/{each};" for each in nginx.PATHS)
     upstream = (secure if ca else plain).format(node=address, ca=ca)
     (file := folder / "settings").write_text(
         settings.format(port=port, upstream=upstream, paths=paths)
     )
-    home = tools.environment(HOME=folder, XDG_DATA_HOME=folder, XDG_CONFIG_HOME=folder)
+    home = environment(HOME=folder, XDG_DATA_HOME=folder, XDG_CONFIG_HOME=folder)
     with subprocess.Popen([program, *arguments.split(), file], cwd=folder, env=home) as process:
         try:
-            until(lambda: process.poll() is not None or nginx.is_open(port), 60)
+            until(lambda: process.poll() is not None or nginx.is_open(port))
             assert process.poll() is None
             yield f"127.0.0.1:{port}"
         finally:
@@ -124,14 +120,14 @@ def test_puts_large_ranges_and_watches(node, tmp_path, name):
 
 
 def test_curl_gets_the_console_and_the_http_api_over_http2(node):
-    require("curl")
     address, ca = node
     protocol = ["--cacert", ca] if ca else ["--http2-prior-knowledge"]
 
     def curl(path, *more):
         url = f"{'https' if ca else 'http'}://{address}{path}"
         output = ("-o", os.devnull, "-w", "%{http_version} %{http_code}")
-        return tools.run("curl", "-sS", "--noproxy", "*", *protocol, *output, *more, url)
+        command = [tools.require("curl"), "-sS", "--noproxy", "*", *protocol, *output, *more, url]
+        return subprocess.check_output(command, text=True)
 
     assert curl("/") == curl("/version") == "2 200"
     assert curl("/v1/kv/curl", "-X", "PUT", "-d", "v") == "2 201"

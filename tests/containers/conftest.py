@@ -1,4 +1,4 @@
-"""The tests of `make containers`, which need a real Docker engine or a real Kubernetes.
+"""These tests need a real Docker engine or a real Kubernetes.
 
 Each test is skipped if its counterpart is missing, so a run in which all were skipped must fail.
 """

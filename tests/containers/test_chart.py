@@ -17,6 +17,7 @@ from doc_examples import blocks
 from kubernetes_namespace import (
     CONTEXT,
     IMAGE,
+    LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
     ROOT,
@@ -25,12 +26,12 @@ from kubernetes_namespace import (
     diagnosed,
     is_ready,
     namespace,
-    poll,
     program,
     started_at,
     uids,
 )
-from released import text_of
+from tests.harness.releases import LAST_RELEASE, text_of
+from tests.harness.waiting import until
 from writer_checks import Writer
 
 pytestmark = [
@@ -87,7 +88,7 @@ def refusal(kube, command):
 
 def watch_strangers(kube):
     """Start a pod without a credential as soon as the CA exists, which is before any node does."""
-    poll(lambda: not kube.attempt("kubectl get secret kvraft-ca").returncode, "the CA")
+    until(lambda: not kube.attempt("kubectl get secret kvraft-ca").returncode, LIMIT_S, "the CA")
     container = {
         "env": [{"name": "KVRAFT_TLS_CA", "value": "/ca/ca.crt"}],
         "volumeMounts": [{"name": "ca", "mountPath": "/ca"}],
@@ -101,7 +102,11 @@ def assert_strangers_were_refused(kube):
     def outcomes():
         return {*kube.run("kubectl logs stranger").splitlines()}
 
-    poll(lambda: {f"{host} refused" for host in HOSTS} <= outcomes(), "a refusal by each node")
+    until(
+        lambda: {f"{host} refused" for host in HOSTS} <= outcomes(),
+        LIMIT_S,
+        "a refusal by each node",
+    )
     assert not [each for each in outcomes() if "SERVED" in each]
     kube.run("kubectl delete pod stranger")
 
@@ -116,7 +121,9 @@ class TestClosedCluster:
             with diagnosed(kube), ThreadPoolExecutor() as pool:
                 installing = pool.submit(kube.run, INSTALL)
                 watch_strangers(kube)
-                recovery = poll(lambda: secrets_of(kube).get("kvraft-setup/recovery"), "the token")
+                recovery = until(
+                    lambda: secrets_of(kube).get("kvraft-setup/recovery"), LIMIT_S, "the token"
+                )
                 notes = installing.result()
                 shown = kube.run("\n".join(re.findall(r"^ +(kubectl .*)", notes, re.MULTILINE)))
                 assert_strangers_were_refused(kube)
@@ -163,7 +170,7 @@ class TestClosedCluster:
         with writer.undisturbed("rotating tokens"):
             kube.run(ROTATE_OWN_TOKENS + ROTATE_TOKEN)
             mounted = "kubectl exec writer -- cat /etc/kvraft/token"
-            poll(lambda: kube.run(mounted) != old, "the new token to reach the pod")
+            until(lambda: kube.run(mounted) != old, LIMIT_S, "the new token to reach the pod")
             kvraft(kube, f"token revoke {old_id}")
         for token in (old, before["kvraft-admin/token"], before["kvraft-backup/token"]):
             assert "UNAUTHENTICATED" in attempt_with(kube, token, "limits").stderr
@@ -204,7 +211,11 @@ class TestClosedCluster:
         before = uids(kube.pods())
         with writer.undisturbed("failed upgrade and rollback"):
             assert kube.attempt(f"{SET} cpu=9000 --timeout 45s").returncode
-            poll(lambda: not started_at(kube.pods().get("kvraft-0", {"status": {}})), "kvraft-0")
+            until(
+                lambda: not started_at(kube.pods().get("kvraft-0", {"status": {}})),
+                LIMIT_S,
+                "kvraft-0",
+            )
             kube.run(ROLLBACK)
         assert before.items() - uids(kube.await_pods(3)).items() == {
             ("kvraft-0", before["kvraft-0"])
@@ -245,9 +256,9 @@ class TestClosedCluster:
 
         kube.await_pods(3)
         with writer.undisturbed("drain"):
-            poll(lambda: evict("kvraft-1").returncode == 0, "the first eviction")
+            until(lambda: evict("kvraft-1").returncode == 0, LIMIT_S, "the first eviction")
             assert "disruption budget" in evict("kvraft-2").stderr
-            poll(lambda: evict("kvraft-2").returncode == 0, "the second eviction")
+            until(lambda: evict("kvraft-2").returncode == 0, LIMIT_S, "the second eviction")
             kube.await_pods(3)
 
     def test_larger_volumes_and_a_lost_volume(self, kube, writer):
@@ -283,7 +294,11 @@ class TestClosedCluster:
             kube.run("kubectl rollout status deploy/kvraft-admin")
             old = "/backups/backup-2001.kvraft /backups/backup-2002.kvraft"
             kube.run(f"kubectl exec deploy/kvraft-admin -- touch {old}")
-            poll(lambda: "backup-2001.kvraft" not in backups(), "the oldest backup to be deleted")
+            until(
+                lambda: "backup-2001.kvraft" not in backups(),
+                LIMIT_S,
+                "the oldest backup to be deleted",
+            )
             assert len(backups()) == 2
             kube.run(f"{FETCH_BACKUP}{SET} backup.schedule=@yearly")
         token = secrets_of(kube)["kvraft-backup/token"]
@@ -353,11 +368,11 @@ def test_five_nodes_use_existing_secrets_and_a_shared_ca_is_refused(tmp_path):
         assert sorted(secrets_of(kube)) == ["kvraft-admin/token", "kvraft-backup/token"]
 
 
-def test_the_manifest_of_0_4_is_upgraded_adopted_and_closed(tmp_path, show):
-    """If KVRAFT_TEST_LAST_IMAGE names an image of kvraft 0.4, the test starts from that image."""
+def test_the_manifest_of_the_last_release_is_upgraded_adopted_and_closed(tmp_path, show):
+    """If KVRAFT_TEST_LAST_IMAGE names an image of the last release, the test starts from it."""
     start, bootstrap, upgrade, *_ = blocks((ROOT / "docs/kubernetes-manifest.md").read_text(), "sh")
     with namespace(0, tmp_path) as kube, diagnosed(kube):
-        kube.write_manifest(OLD_IMAGE, text_of("0.4", MANIFEST))
+        kube.write_manifest(OLD_IMAGE, text_of(LAST_RELEASE, MANIFEST))
         kube.run(start)
         kube.await_pods(3, lambda pod: container_of(pod).get("started"))
         kube.run(bootstrap)

@@ -11,11 +11,10 @@ import pytest
 import yaml
 from docker_pages import ROOT
 from docker_sandbox import Sandbox, has_engine
-from released import text_of
-from waiting import until
+from tests.harness.releases import LAST_RELEASE, RELEASES, text_of
+from tests.harness.waiting import until
 from writer_checks import Writer
 
-from benchmarks.releases import LAST_RELEASE, RELEASES
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft_client import Client
 

@@ -14,6 +14,7 @@ import pytest
 from kubernetes_namespace import (
     CONTEXT,
     IMAGE,
+    LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
     ROOT,
@@ -21,11 +22,11 @@ from kubernetes_namespace import (
     diagnosed,
     is_ready,
     namespace,
-    poll,
     started_at,
     uids,
 )
-from released import text_of
+from tests.harness.releases import text_of
+from tests.harness.waiting import until
 from writer_checks import PARTITION_S, Writer
 
 OLD_IMAGE = os.environ.get("KVRAFT_TEST_OLD_IMAGE") or IMAGE
@@ -110,7 +111,7 @@ class TestNewInstallation:
     @pytest.mark.parametrize("role", ["follower", "leader"])
     def test_a_partition_of_the_pod_that_serves_the_writer(self, kube, writer, role):
         with writer.undisturbed(f"partition of the {role}", http=False):
-            serving = poll(lambda: kube.pod_serving("writer"), "the writer's connection")
+            serving = until(lambda: kube.pod_serving("writer"), LIMIT_S, "the writer's connection")
             leader = serving if role == "leader" else min(kube.pods().keys() - {serving})
             kube.run(f"kubectl exec kvraft-0 -- kvraft transfer {leader}")
             assert kube.pod_serving("writer") == serving
@@ -134,7 +135,7 @@ class TestNewInstallation:
         healthy = {name: before[name] for name in ("kvraft-1", "kvraft-2")}
         with writer.undisturbed("failure of one pod", http=False):
             kube.run(f"kubectl set image pod/kvraft-0 kvraft={NO_IMAGE}")
-            poll(lambda: not is_ready(kube.get("pod kvraft-0")), "kvraft-0 to stop")
+            until(lambda: not is_ready(kube.get("pod kvraft-0")), LIMIT_S, "kvraft-0 to stop")
 
         with writer.undisturbed("rollout with one pod down"):
             kube.write_manifest(NO_IMAGE)
@@ -158,7 +159,7 @@ class TestNewInstallation:
             kube.run(GROW)
             kube.run(f"kubectl apply -f {MANIFEST}")
             kube.await_pods(5)
-            poll(lambda: kube.status().keys() == five, "five members in the status")
+            until(lambda: kube.status().keys() == five, LIMIT_S, "five members in the status")
 
         with writer.undisturbed("shrinking, without deleting the claims"):
             kube.run(SHRINK.replace("kubectl delete pvc", "kubectl get pvc"))
@@ -221,7 +222,11 @@ def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_pat
         kube.write_manifest(OLD_IMAGE, text_of("0.3", MANIFEST))
         kube.run(START)
         kube.await_pods(3, started_at)
-        poll(lambda: not kube.attempt("kubectl exec kvraft-0 -- kvraft begin").returncode, "begin")
+        until(
+            lambda: not kube.attempt("kubectl exec kvraft-0 -- kvraft begin").returncode,
+            LIMIT_S,
+            "begin",
+        )
         pods, claims = uids(kube.await_pods(3)), uids(kube.claims())
         writer = ManifestWriter(kube, show)
 
@@ -230,10 +235,10 @@ def test_an_installation_of_0_3_takes_the_manifest_and_keeps_its_volumes(tmp_pat
             set_finalizers(["example.com/test"])
             try:
                 kube.run(scale(2))
-                poll(lambda: owners() == ["kvraft-2"], "kvraft-2 to own its claim")
+                until(lambda: owners() == ["kvraft-2"], LIMIT_S, "kvraft-2 to own its claim")
                 kube.write_manifest(OLD_IMAGE)
                 kube.run(f"kubectl apply -f {MANIFEST}")
-                poll(lambda: not owners(), "the claims to lose their owners")
+                until(lambda: not owners(), LIMIT_S, "the claims to lose their owners")
             finally:
                 set_finalizers([])
             kube.await_pods(2)

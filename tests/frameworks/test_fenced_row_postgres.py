@@ -11,7 +11,7 @@ from fenced_rows import LIMIT_S, Database, FencedRowTests
 from postgres import postgres  # noqa: F401 - a fixture
 from psycopg.errors import SerializationFailure
 from psycopg.rows import dict_row
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, StaleFence
 from kvraft_client.recipes import AsyncFencedRow

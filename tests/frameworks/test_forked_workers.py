@@ -11,7 +11,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
+
+from kvraft_client.testing import LocalCluster
 
 APPLICATION = """
 import json, os
@@ -120,7 +123,7 @@ class Server:
                 answers[answer["pid"]] = answer
             return len(answers) == 2
 
-        until(have_both, 60)
+        until(have_both)
         return list(answers.values())
 
     def close(self):
@@ -131,15 +134,26 @@ class Server:
         sys.stdout.write(self.log.read_text())  # pytest shows it if the test has failed
 
 
-@pytest.fixture
-def kv(kvraft_cluster):
-    return kvraft_cluster.client(timeout=30)
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Three nodes behind proxies, which can cut clients off."""
+    with LocalCluster(tmp_path_factory.mktemp("cluster")) as started:
+        yield started
 
 
 @pytest.fixture
-def server(request, kv, kvraft_cluster, tmp_path):
+def kv(cluster):
+    """A client of the cluster, from which the keys of earlier tests are deleted."""
+    with cluster.client(timeout=30) as client:
+        for entry in list(client.list("")):
+            client.delete(entry.key)
+        yield client
+
+
+@pytest.fixture
+def server(request, kv, cluster, tmp_path):
     kv.put("shop/checkout", "on")
-    with closing(Server(SERVERS[request.param], tmp_path, kvraft_cluster.endpoints)) as started:
+    with closing(Server(SERVERS[request.param], tmp_path, cluster.endpoints)) as started:
         yield started
 
 
@@ -177,17 +191,15 @@ def test_a_replaced_worker_never_passes_old_settings_off_as_fresh(server, kv):
         kv.put("shop/checkout", turn)
         kill(old[0])
         answers = []
-        until(lambda: answers.append(server.ask()) or answers[-1]["pid"] not in old, 60)  # noqa: B023
+        until(lambda: answers.append(server.ask()) or answers[-1]["pid"] not in old)  # noqa: B023
         assert answers[-1]["checkout"] == turn or answers[-1]["cut_off_s"] > 0
         server.ask_both(accept=is_fresh(turn))
 
 
 @pytest.mark.parametrize("server", ["uwsgi", "gunicorn-preload"], indirect=True)
-def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(
-    server, kv, kvraft_cluster
-):
+def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(server, kv, cluster):
     old = [each["pid"] for each in server.ask_both()]
-    with kvraft_cluster.partition(["n1"], ["n2"], ["n3"], clients=True):
+    with cluster.partition(["n1"], ["n2"], ["n3"], clients=True):
         for pid in old:
             kill(pid)
         for answer in server.ask_both(accept=lambda answer: answer["cut_off_s"] > 0):
@@ -196,18 +208,19 @@ def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(
     server.ask_both(accept=is_fresh("off"))
 
 
-@pytest.mark.parametrize("server", ["uwsgi"], indirect=True)
-def test_the_master_of_uwsgi_holds_no_lock(server, kv):
-    server.ask_both()
-    assert list(kv.list_locks()) == []
+def test_the_master_of_uwsgi_holds_no_lock(tmp_path):
+    """The shared cluster still has the locks of killed workers."""
+    with Cluster(tmp_path) as cluster, cluster.start().client() as kv:
+        kv.put("shop/checkout", "on")
+        with closing(Server(SERVERS["uwsgi"], tmp_path, cluster.endpoints)) as server:
+            server.ask_both()
+            assert list(kv.list_locks()) == []
 
 
 @pytest.mark.parametrize("name", ["uwsgi", "uwsgi-no-master", "uwsgi-fork-hooks"])
-def test_a_thread_that_starts_at_import_does_not_break_the_workers(
-    name, kv, kvraft_cluster, tmp_path
-):
+def test_a_thread_that_starts_at_import_does_not_break_the_workers(name, kv, cluster, tmp_path):
     kv.put("shop/checkout", "on")
-    started = Server(SERVERS[name], tmp_path, kvraft_cluster.endpoints, APPLICATION + SCHEDULER)
+    started = Server(SERVERS[name], tmp_path, cluster.endpoints, APPLICATION + SCHEDULER)
     with closing(started) as server:
         server.ask_both("/store", accept=is_fresh("on"))
         until(lambda: kv.get("jobs") == "10")

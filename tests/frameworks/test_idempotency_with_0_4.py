@@ -5,8 +5,8 @@ import os
 import subprocess
 import sys
 
-from released import environment_of
 from shared_node import node, nodes  # noqa: F401 - fixtures
+from tests.harness.releases import environment_of
 
 WORKER = """
 import json, sys
@@ -57,8 +57,8 @@ def run(name, environment, *calls):
     return [first for first, _ in results]
 
 
-def test_neither_release_runs_a_call_of_the_other_again(node, tmp_path):  # noqa: F811 - a fixture
-    old = environment_of(tmp_path, "0.4")
+def test_neither_release_runs_a_call_of_the_other_again(node):  # noqa: F811 - a fixture
+    old = environment_of("0.4")
     assert run("new", os.environ, (1, "a", 5), (2, "b", 5)) == ["new", "new"]
 
     calls = (1, "a", 5), (2, "b", 5), (1, "b", 5), (2, "a", 5), (1, "c", 5)

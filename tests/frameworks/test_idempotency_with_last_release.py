@@ -1,4 +1,4 @@
-"""Workers of release 0.3.0 and of this tree call idempotent functions on one real cluster."""
+"""Workers of a release and of this tree call idempotent functions on one real cluster."""
 
 import json
 import os
@@ -11,12 +11,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from processes import start
-from released import environment_of
-
-from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
+from tests.harness.releases import environment_of, folder_of
 
 PROGRAM = Path(__file__).parents[1] / "support/idempotent_worker.py"
 REPLAYED_BY_BOTH = "plain", "coroutine", "model", "models", "objects"
@@ -43,32 +38,21 @@ class Worker:
 
 
 @pytest.fixture(scope="module")
-def endpoints(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("cluster") / ".kvraft"
-    cluster = local_cluster.describe(directory, 3, free_base_port(3, PORT_STEP))
-    try:
-        start(cluster)
-        yield cluster.endpoints
-    finally:
-        local_cluster.stop(list(cluster.nodes))
-
-
-@pytest.fixture(scope="module")
 def effects(tmp_path_factory):
     """The file in which the workers record each run's key."""
     return tmp_path_factory.mktemp("effects") / "effects"
 
 
 @pytest.fixture(scope="module")
-def workers(endpoints, effects, tmp_path_factory):
+def workers(cluster, effects, release):
     """Two workers of each version."""
-    old = environment_of(tmp_path_factory.mktemp("release"), "0.3")
-    found = {}
+    old = environment_of(release)
+    found, variables = {}, {"KVRAFT_ENDPOINTS": cluster.endpoints}
     with ExitStack() as stack:
         for name in "old", "new", "old 2", "new 2":
             process = subprocess.Popen(
                 [sys.executable, PROGRAM, effects],
-                env={**(old if "old" in name else os.environ), "KVRAFT_ENDPOINTS": endpoints},
+                env=(old if "old" in name else os.environ) | variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
@@ -76,8 +60,8 @@ def workers(endpoints, effects, tmp_path_factory):
             stack.enter_context(process)
             stack.callback(process.kill)
             found[name] = Worker(process)
-        is_new = [json.loads(each.receive()) for each in found.values()]
-        assert is_new == [False, True, False, True]
+        is_old = [folder_of(release) in Path(each.receive()).parents for each in found.values()]
+        assert is_old == [True, False, True, False]
         yield found
 
 
@@ -109,11 +93,12 @@ def test_no_call_runs_twice_when_both_versions_race(workers, effects):
 
 
 @BOTH_ORDERS
-def test_each_version_gets_the_form_that_it_asks_for(workers, key, first, second):
+def test_each_version_gets_the_form_that_it_asks_for(workers, release, key, first, second):
     results = {name: workers[name].call("typed", key) for name in (first, second)}
     assert results["new"].startswith("[Order(id=UUID('")
     order_id = results["new"].split("'")[1]
-    assert results["old"] == repr([{"id": order_id, "price": "9.90", "sizes": [1]}])
+    untyped = repr([{"id": order_id, "price": "9.90", "sizes": [1]}])
+    assert results["old"] == (untyped if release == "0.3" else results["new"])
 
 
 @BOTH_ORDERS
@@ -124,9 +109,13 @@ def test_a_failed_call_is_repeated_by_neither(workers, key, first, second):
 
 @BOTH_ORDERS
 @pytest.mark.parametrize("function", ["secret", "receipt"])
-def test_neither_replays_an_altered_result_of_the_other(workers, key, function, first, second):
-    assert workers[first].call(function, key).startswith(("Access(", "Receipt("))
-    assert workers[second].call(function, key) == "AnswerNotKept"
+def test_neither_replays_an_altered_result_of_the_other(
+    workers, release, key, function, first, second
+):
+    result = workers[first].call(function, key)
+    is_kept = function == "receipt" and release != "0.3"  # which cannot restore a dataclass
+    assert result.startswith(("Access(", "Receipt("))
+    assert workers[second].call(function, key) == (result if is_kept else "AnswerNotKept")
 
 
 def test_a_replay_by_an_old_worker_leaves_a_typed_result_intact(workers, key):

@@ -6,11 +6,12 @@ import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from cut_network import Cut, CutNetwork
-from shell_jobs import cluster, machine  # noqa: F401 - fixtures
-from waiting import until
+from shell_jobs import machine  # noqa: F401 - a fixture
+from tests.harness.waiting import until
 
 from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.renewals import INTERVAL_MIN_S, RENEWALS_PER_TTL
@@ -40,25 +41,33 @@ def network(cluster):
         yield relayed
 
 
-@pytest.mark.parametrize(
-    ("words", "how", "by"),
-    [
-        (["lock", *LONG_TTL], Cut.STALL, []),
-        (["lock", *LONG_TTL, "--grace", "60"], Cut.RESET, TERMINAL),
-        (["once", "--for", "v1", *LONG_TTL], Cut.DROP, []),
-    ],
-    ids=["default grace", "long grace on a terminal", "once"],
-)
-def test_all_processes_have_ended_when_the_next_holder_starts(
-    machine, network, tmp_path, words, how, by
-):
-    name = tmp_path.name
-    first = machine(*words, name, "--", "bash", "-c", STUBBORN, endpoints=network.endpoints, by=by)
-    until((tmp_path / "started").exists)
-    second = machine("lock", name, "--", *IS_ALONE)
-    network.cut(how)
+def test_all_processes_have_ended_when_the_next_holder_starts(cluster, machine, tmp_path):
+    """The cases run side by side, because each waits for a whole lease."""
+    reads, unread = os.pipe()
+    os.close(reads)  # as on an SSH connection that was cut too
+    cases = {
+        "default-grace": (["lock"], Cut.STALL, {}),
+        "long-grace-on-a-terminal": (["lock", "--grace", "60"], Cut.RESET, {"by": TERMINAL}),
+        "once": (["once", "--for", "v1"], Cut.DROP, {}),
+        "unread-message": (["lock"], Cut.STALL, {"stderr": unread}),
+        # This command outlasts the 10 s after which the store withdraws an unconfirmed grant.
+        "short-grace": (["lock", "--grace", "1"], Cut.RESET, {}),
+    }
+    holders, successors = {}, {}
+    with ExitStack() as stack:
+        stack.callback(os.close, unread)
+        for name, (words, how, options) in cases.items():
+            (folder := tmp_path / name).mkdir()
+            network = stack.enter_context(CutNetwork(cluster.endpoints))
+            job = *words, *LONG_TTL, name, "--", "bash", "-c", STUBBORN
+            holders[name] = machine(*job, endpoints=network.endpoints, cwd=folder, **options)
+            until((folder / "started").exists)
+            network.cut(how)
+            successors[name] = machine("lock", name, "--", *IS_ALONE, cwd=folder)
 
-    assert (second.wait(60), first.wait(60)) == (0, 76)
+        for name in cases:
+            assert successors[name].wait(60) == 0, name
+            assert name == "unread-message" or holders[name].wait(60) == 76, name
 
 
 def test_the_command_has_time_to_clean_up(machine, network, tmp_path):
@@ -73,30 +82,6 @@ def test_the_command_has_time_to_clean_up(machine, network, tmp_path):
         first.stderr.read()
         == "kvraft: lock 'grace' was not renewed in time: stopping the command\n"
     )
-
-
-def test_the_command_is_stopped_although_nobody_reads_the_message(machine, network, tmp_path):
-    """As over an SSH connection that was cut too."""
-    reads, writes = os.pipe()
-    os.close(reads)
-    words = "lock", "unread", *LONG_TTL, "--", "bash", "-c", STUBBORN
-    machine(*words, endpoints=network.endpoints, stderr=writes)
-    os.close(writes)
-    until((tmp_path / "started").exists)
-    second = machine("lock", "unread", "--", *IS_ALONE)
-    network.cut(Cut.STALL)
-
-    assert second.wait(60) == 0
-
-
-def test_a_cut_right_after_the_start_does_not_withdraw_the_grant(machine, network, tmp_path):
-    """The store withdraws an unconfirmed grant after 10 s, however long its lease is."""
-    words = "lock", "early", *LONG_TTL, "--grace", "1", "--", "bash", "-c", STUBBORN
-    machine(*words, endpoints=network.endpoints)
-    until((tmp_path / "started").exists)
-    network.cut(Cut.RESET)
-
-    assert machine("lock", "early", "--", *IS_ALONE).wait(60) == 0
 
 
 def test_a_holder_that_was_paused_past_its_lease_kills_at_once(machine, tmp_path):
@@ -147,13 +132,14 @@ def test_the_default_renewals_leave_time_to_reconnect_after_three_seconds():
 def test_a_silent_leader_stops_nothing(cluster, machine, tmp_path):
     """The leader is the first endpoint, which every new connection tries first."""
     leader = cluster.leader()
-    names = sorted(cluster.names, key=lambda name: name != leader)
-    endpoints = ",".join(map(cluster.endpoint, names))
+    nodes = sorted(cluster, key=lambda node: node is not leader)
+    endpoints = ",".join(node.endpoint for node in nodes)
     words = "lock", "failover", "--grace", "1", "--", "sh", "-c", UNTIL_TOLD, "job"
     process = machine(*words, endpoints=endpoints)
     until((tmp_path / "job.started").exists)
-    with cluster.pause(leader):
-        time.sleep(10.0)  # without a renewal, the command is stopped after 8.5 s
+    leader.pause()
+    time.sleep(10.0)  # without a renewal, the command is stopped after 8.5 s
+    leader.resume()
     (tmp_path / "finish").touch()
 
     assert (process.wait(60), process.stderr.read()) == (0, "")

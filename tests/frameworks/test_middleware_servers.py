@@ -4,10 +4,10 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from processes import start
-from released import environment_of
 from served_shop import PARTS
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
 from web_servers import (
     TIMEOUT_S,
     WITHOUT_CHUNKED_REQUESTS,
@@ -18,9 +18,6 @@ from web_servers import (
     serving,
 )
 
-from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
 SEEDS = 100
@@ -42,13 +39,8 @@ COMBINATIONS = [
 @pytest.fixture(scope="module")
 def endpoints(tmp_path_factory):
     """A real cluster of one node."""
-    directory = tmp_path_factory.mktemp("cluster") / ".kvraft"
-    cluster = local_cluster.describe(directory, 1, free_base_port(1, PORT_STEP))
-    try:
-        start(cluster)
-        yield cluster.endpoints
-    finally:
-        local_cluster.stop(list(cluster.nodes))
+    with Cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster:
+        yield cluster.start().endpoints
 
 
 def random_purchase(chance, folder, key, *, may_be_chunked):
@@ -114,18 +106,14 @@ def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, end
 @pytest.mark.parametrize(
     ("name", "app"), [("uvicorn", "fastapi_asgi"), ("gunicorn-gthread", "flask_wsgi")]
 )
-def test_servers_of_the_last_release_and_new_ones_share_records(
-    name, app, endpoints, tmp_path, tmp_path_factory
-):
-    # Web servers import from their working directory, so the release must be unpacked elsewhere.
-    released = environment_of(tmp_path_factory.mktemp("release"), "0.3")
+def test_servers_of_a_release_and_new_ones_share_records(name, app, endpoints, tmp_path, release):
     with (
-        serving(name, app, tmp_path, endpoints, released) as old,
+        serving(name, app, tmp_path, endpoints, environment_of(release)) as old,
         serving(name, app, tmp_path, endpoints) as new,
     ):
         for seed in range(24):
             chance = Random(seed)
-            key = f'"mixed-{app}-{seed}"' if seed % 3 else f"mixed-{app}-{seed}"
+            key = f'"{release}-{app}-{seed}"' if seed % 3 else f"{release}-{app}-{seed}"
             purchase = random_purchase(chance, tmp_path, key, may_be_chunked=True)
             first, second = (old, new) if seed % 2 else (new, old)
             with first.connect(purchase.wire("X-Pause-At: 1")) as connection:

@@ -1,4 +1,4 @@
-"""`kvraft once` of release 0.3.0 and of this tree, side by side on one cluster."""
+"""`kvraft once` of a release and of this tree, side by side on one cluster."""
 # ruff: noqa: F811 - the imported fixtures are parameters of the tests
 
 import os
@@ -6,9 +6,9 @@ import sys
 from datetime import UTC, datetime
 
 import pytest
-from released import environment_of
-from shell_jobs import cluster, machine  # noqa: F401 - fixtures
-from waiting import until
+from shell_jobs import machine  # noqa: F401 - a fixture
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
 
 COUNT = "--", "sh", "-c", "echo ran >>runs"
 UNTIL_TOLD = "--", "sh", "-c", "echo ran >>runs; until [ -e finish ]; do sleep 0.1; done"
@@ -22,8 +22,16 @@ NOON = datetime(2027, 1, 1, 12, 30, tzinfo=UTC).timestamp()
 
 
 @pytest.fixture(scope="module")
-def versions(tmp_path_factory):
-    return {"old": environment_of(tmp_path_factory.mktemp("release"), "0.3"), "new": os.environ}
+def versions(release):
+    return {"old": environment_of(release), "new": os.environ}
+
+
+@pytest.fixture(autouse=True)
+def kv(cluster):
+    """A client of the cluster, from which the records of earlier tests are deleted."""
+    with cluster.client() as client:
+        client.delete_prefix("kvraft/once/")
+        yield client
 
 
 @pytest.fixture(params=[("old", "new"), ("new", "old")], ids=" then ".join)
@@ -54,7 +62,7 @@ def test_a_job_runs_once_when_both_versions_race(machine, versions, tmp_path):
     ],
 )
 def test_a_period_that_the_release_ran_is_not_repeated(
-    cluster, machine, versions, tmp_path, period, key
+    kv, machine, versions, tmp_path, period, key
 ):
     by = sys.executable, "-c", AT_FIXED_TIME.format(NOON)
     line = "once", period, "--per", period
@@ -63,7 +71,7 @@ def test_a_period_that_the_release_ran_is_not_repeated(
         assert machine(*line, *zone, *COUNT, by=by).wait(60) == 0
 
     assert runs_in(tmp_path) == 1
-    records = cluster.client().list(f"kvraft/once/{period}/")
+    records = kv.list(f"kvraft/once/{period}/")
     assert [each.key.decode() for each in records] == [f"kvraft/once/{period}/{key}"]
 
 
@@ -96,11 +104,10 @@ def test_a_job_runs_after_a_holder_died_before_writing_its_record(machine, versi
     assert runs_in(tmp_path) == 1
 
 
-def test_a_job_runs_after_the_run_for_another_key(cluster, machine, versions, tmp_path):
+def test_a_job_runs_after_the_run_for_another_key(kv, machine, versions, tmp_path):
     first = machine("once", "mail", "--for", "ann", *UNTIL_TOLD, env=versions["old"])
     until((tmp_path / "runs").exists)
     second = machine("once", "mail", "--for", "bob", "--wait", "60", *COUNT)
-    kv = cluster.client()
     until(lambda: kv.describe_lock("mail").waiters)
     assert runs_in(tmp_path) == 1
     (tmp_path / "finish").touch()

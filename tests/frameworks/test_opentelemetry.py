@@ -19,7 +19,7 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, Client, ConditionFailed, LockTimeout, OutcomeUnknown
 from kvraft_client.apscheduler import OnceExecutor

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-from waiting import until
+from tests.harness.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 INSTRUMENTED = [Path(sys.executable).with_name("opentelemetry-instrument"), sys.executable]
@@ -54,10 +54,10 @@ def request_of(span, spans):
     return span
 
 
-def test_each_call_belongs_to_its_request_across_a_failover(kvraft_cluster):
-    with shop(kvraft_cluster.endpoints) as send:
+def test_each_call_belongs_to_its_request_across_a_failover(cluster):
+    with shop(cluster.endpoints) as send:
         sold = [send("POST", path) for path in ("/sync", "/async") * 2]
-        killed = kvraft_cluster.endpoint(kvraft_cluster.kill_leader())
+        (killed := cluster.leader()).kill()
         sold += [send("POST", path) for path in ("/sync", "/async")]
 
         def requests_in(spans):
@@ -77,7 +77,7 @@ def test_each_call_belongs_to_its_request_across_a_failover(kvraft_cluster):
     ]
     assert [[each["name"] for each in own] for own in by_request] == [CALLS] * len(sold)
     after = [each["attributes"] for own in by_request[-2:] for each in own]
-    assert killed not in {f"{each['server.address']}:{each['server.port']}" for each in after}
+    assert killed.endpoint not in {f"{it['server.address']}:{it['server.port']}" for it in after}
     assert sum(each["kvraft.retries"] for each in after) > 0
 
 

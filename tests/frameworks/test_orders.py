@@ -1,4 +1,4 @@
-"""A shop pays each order once while leaders are killed and workers of 0.4.0 are replaced.
+"""A shop pays each order once while leaders are killed and workers of a release are replaced.
 
 Django, Celery, Redis and PostgreSQL are real, and each user has only the grants that
 `kvraft role set` derives. `make orders` runs this test, which needs `redis-server`.
@@ -19,22 +19,22 @@ import psycopg
 import pytest
 from command_line import kvraft
 from postgres import postgres  # noqa: F401 - a fixture
-from processes import kill, start
-from released import environment_of
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.releases import LAST_RELEASE, environment_of
+from tests.harness.waiting import until
 
-from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port, free_ports
+from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from kvraft_client.idempotency import Runs
+from tests.harness.tools import require
 
-ORDERS = int(os.environ.get("KVRAFT_ORDERS", "0"))
+ORDERS = int(os.environ.get("KVRAFT_ORDERS", "1000"))
 LIMIT_S = 300.0
 BACKLOG = 20
 """Maximum number of unpaid orders, so that the workers keep up with the stages of the test."""
 ROLES = {"web": "--middleware 'POST /orders'", "worker": "--idempotent shop/pay"}
 TABLES = """
+DROP TABLE IF EXISTS workers, orders, busy, payments, deliveries;
 CREATE TABLE workers (name text);
 CREATE TABLE orders (number int);
 CREATE TABLE busy (number int, deployment int);
@@ -46,13 +46,11 @@ CREATE TABLE deliveries (number int, deployment int, state text, result text);
 class Shop:
     """The shop's processes, and the cluster that they use."""
 
-    def __init__(self, stack, folder, database):
+    def __init__(self, stack, folder, database, release):
         self._stack, self._folder = stack, folder
         self.db = stack.enter_context(psycopg.connect(database, autocommit=True))
         self.db.execute(TABLES)
-        self._cluster = local_cluster.describe(folder / ".kvraft", 3, free_base_port(3, PORT_STEP))
-        stack.callback(local_cluster.stop, list(self._cluster.nodes))
-        start(self._cluster)
+        self._cluster = stack.enter_context(Cluster(folder / "cluster", metrics=True)).start()
         self.admin = self._close_cluster()
         (port,) = free_ports(1)
         self._variables = {
@@ -63,9 +61,10 @@ class Shop:
             "XDG_RUNTIME_DIR": str(folder),
             "C_FORCE_ROOT": "true",
         }
-        self._spawn(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
-        (folder / "release").mkdir()  # not the working directory, from which Python also imports
-        self._old = environment_of(folder / "release", "0.4")
+        self._spawn(
+            [require("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+        )
+        self._old = environment_of(release)
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self._address, fd = listener.getsockname(), listener.fileno()
             words = f"gunicorn --bind fd://{fd} --timeout 0 --workers 2 order_shop:application"
@@ -121,9 +120,8 @@ class Shop:
 
     def kill_leader(self):
         """Kill the leader, and start it again."""
-        leaders = until(lambda: {each.leader for each in self.admin.status()} - {None, ""}, LIMIT_S)
-        kill([next(each for each in self._cluster.nodes if each.name in leaders)])
-        start(self._cluster)
+        self._cluster.leader().kill()
+        self._cluster.start()
 
     def post(self, path, order, headers):
         with closing(HTTPConnection(*self._address, timeout=LIMIT_S)) as connection:
@@ -149,14 +147,15 @@ def stop_gracefully(worker):
 
 
 @pytest.fixture
-def shop(postgres, tmp_path):  # noqa: F811 - the fixture
+def shop(postgres, tmp_path, release):  # noqa: F811 - the fixture
     with ExitStack() as stack:
-        yield Shop(stack, tmp_path, postgres)
+        yield Shop(stack, tmp_path, postgres, release)
 
 
-@pytest.mark.skipif(not ORDERS, reason="run by `make orders`")
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["0.4", LAST_RELEASE])
 @pytest.mark.timeout(600 + ORDERS)
-def test_each_order_is_paid_once(shop):
+def test_each_order_is_paid_once(shop, release):
     old = [shop.start_worker(1, name) for name in ("old1", "old2")]
     steps = [
         shop.kill_leader,
@@ -180,7 +179,7 @@ def test_each_order_is_paid_once(shop):
                 step = pool.submit(due[order])
         step.result()
     shop.wait_for(2 * ORDERS, "deliveries WHERE state != 'RETRY'")
-    for order in range(ORDERS):  # now only new workers are left to read the records of 0.4.0
+    for order in range(ORDERS):  # now only new workers are left to read the old records
         assert shop.post("/reminders", order, {}) == 202
     shop.wait_for(3 * ORDERS, "deliveries WHERE state != 'RETRY'")
 
@@ -198,7 +197,7 @@ def test_each_order_is_paid_once(shop):
     busy = dict(shop.rows("SELECT deployment, count(*) FROM busy GROUP BY 1 ORDER BY 1"))
     assert paid.keys() == busy.keys() == {1, 2}
     without_names = [b'"names"' not in each.value for each in shop.admin.list("kvraft/once/shop/")]
-    assert sum(without_names) == paid[1], "the old workers run release 0.4.0"
+    assert sum(without_names) == (paid[1] if release == "0.4" else 0)
     retries = "SELECT deployment, split_part(result, '(', 1), count(*) FROM deliveries"
     retried = shop.rows(f"{retries} WHERE state = 'RETRY' GROUP BY 1, 2 ORDER BY 1, 2")
     print(f"\npayments by deployment: {paid}; retries: {retried}")  # noqa: T201 - the run's figures

@@ -1,4 +1,4 @@
-"""Queue workers on a real cluster: without a majority, and beside workers of release 0.3."""
+"""Queue workers on a real cluster: without a majority, and beside workers of a release."""
 
 import asyncio
 import logging
@@ -8,17 +8,30 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
-from released import environment_of
-from waiting import until
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of, folder_of
+from tests.harness.waiting import LIMIT_S, until
 
 from kvraft_client import AsyncClient, Client, KvraftError, actions, operations
 from kvraft_client.recipes import AsyncQueue, Queue
 
-LIMIT_S = 120.0
 TTL_S = 2.0
 SETTINGS = {"tries": 20, "pause": 1.0, "ttl": TTL_S}
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(tmp_path / "cluster") as nodes:
+        yield nodes.start()
+
+
+@pytest.fixture
+def kv(cluster):
+    with cluster.client() as client:
+        yield client
 
 
 def record(body):
@@ -70,14 +83,13 @@ def until_two_workers_wait(caplog):
         records = caplog.records[start:]
         return {each.thread for each in records if "waiting for the store" in each.getMessage()}
 
-    until(lambda: len(waiting()) == 2, LIMIT_S)
+    until(lambda: len(waiting()) == 2)
 
 
 @pytest.mark.parametrize("run", [run_with_threads, run_with_asyncio])
-def test_busy_and_idle_workers_survive_the_loss_of_the_majority(kvraft_cluster, caplog, run):
+def test_busy_and_idle_workers_survive_the_loss_of_the_majority(cluster, kv, caplog, run):
     caplog.set_level(logging.DEBUG, "kvraft_client")
-    cluster, taken, is_down = kvraft_cluster, threading.Event(), threading.Event()
-    kv = cluster.client(timeout=30.0)
+    taken, is_down = threading.Event(), threading.Event()
     queue, bodies = Queue(kv, "mails"), [b"%d" % number for number in range(20)]
 
     def handle(item):
@@ -86,8 +98,8 @@ def test_busy_and_idle_workers_survive_the_loss_of_the_majority(kvraft_cluster, 
         return record(item.body)
 
     def kill_majority():
-        leader = cluster.kill_leader()
-        cluster.kill(next(name for name in cluster.names if name != leader))
+        leader = cluster.leader()
+        cluster.kill([leader, next(node for node in cluster if node is not leader)])
 
     with workers(run, 2, cluster.endpoints, handle):
         queue.add(bodies[0])
@@ -95,10 +107,10 @@ def test_busy_and_idle_workers_survive_the_loss_of_the_majority(kvraft_cluster, 
         kill_majority()
         is_down.set()
         until_two_workers_wait(caplog)
-        until(lambda: any(" is lost" in each for each in caplog.messages), LIMIT_S)
-        cluster.heal()
+        until(lambda: any(" is lost" in each for each in caplog.messages))
+        cluster.start()
         kv.txn(then=[queue.item(each) for each in bodies[1:]])
-        until(lambda: len(recorded(kv)) == len(bodies), LIMIT_S)
+        until(lambda: len(recorded(kv)) == len(bodies))
         assert recorded(kv) == Counter(bodies)
         assert list(kv.list("mails/")) == []
 
@@ -110,8 +122,6 @@ OLD_WORKER = """
 import sys
 from kvraft_client import Client, actions, operations
 from kvraft_client.recipes import Queue
-
-assert not hasattr(Queue, "run")
 
 def fail(body):
     raise ValueError("old")
@@ -127,11 +137,11 @@ with Client(sys.argv[1], timeout=30.0) as kv:
 
 
 @pytest.fixture
-def old(kvraft_cluster, tmp_path):
-    """A function that evaluates an expression in a process of release 0.3."""
-    command = [sys.executable, "-c", OLD_WORKER, kvraft_cluster.endpoints]
+def old(cluster, release, tmp_path):
+    """A function that evaluates an expression in a process of a release."""
+    command = [sys.executable, "-c", OLD_WORKER, cluster.endpoints]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    environment = environment_of(tmp_path, "0.3")
+    environment = environment_of(release)
     with subprocess.Popen(command, env=environment, cwd=tmp_path, **pipes) as process:
 
         def evaluate(expression):
@@ -140,11 +150,12 @@ def old(kvraft_cluster, tmp_path):
             assert answer, "the old worker has exited"
             return answer.strip()
 
+        assert folder_of(release) in Path(evaluate("sys.modules['kvraft_client'].__file__")).parents
         yield evaluate
 
 
-def test_workers_of_both_releases_share_a_queue(kvraft_cluster, old):
-    kv, attempts = kvraft_cluster.client(timeout=30.0), []
+def test_workers_of_both_releases_share_a_queue(cluster, kv, old):
+    attempts = []
     queue = Queue(kv, "mails", tries=20, pause=1.0, ttl=60.0)
 
     def fail(item):
@@ -153,9 +164,9 @@ def test_workers_of_both_releases_share_a_queue(kvraft_cluster, old):
 
     # One item is added and paused by the old release, paused by the new, and completed by the old.
     old("queue.add(b'retried'), queue.work(fail)")
-    until(lambda: queue.work(fail, with_item=True) or attempts, LIMIT_S)
+    until(lambda: queue.work(fail, with_item=True) or attempts)
     assert attempts[0] == (2, "0")
-    until(lambda: old("queue.work(record)") == "1", LIMIT_S)
+    until(lambda: old("queue.work(record)") == "1")
 
     # Each release reads and revives the other's dead items.
     queue.add(b"revived", "dead")
@@ -167,14 +178,14 @@ def test_workers_of_both_releases_share_a_queue(kvraft_cluster, old):
 
     # Both compete for the same items. The new worker waits until the old one has done some.
     def handle(item):
-        until(lambda: len(recorded(kv)) > 2, LIMIT_S)
+        until(lambda: len(recorded(kv)) > 2)
         return record(item.body)
 
     bodies = [b"%d" % number for number in range(100)]
     kv.txn(then=[queue.item(each) for each in bodies])
-    with workers(run_with_threads, 1, kvraft_cluster.endpoints, handle):
-        until(lambda: list(kv.list("mails/held/")), LIMIT_S)
+    with workers(run_with_threads, 1, cluster.endpoints, handle):
+        until(lambda: list(kv.list("mails/held/")))
         completed_by_old = int(old("queue.work(record)"))
-        until(lambda: not list(kv.list("mails/")), LIMIT_S)
+        until(lambda: not list(kv.list("mails/")))
     assert completed_by_old > 0
     assert recorded(kv) == Counter([b"retried", b"revived", *bodies])

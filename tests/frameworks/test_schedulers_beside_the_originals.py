@@ -1,16 +1,16 @@
-"""The differential tests of the schedulers, by default with 500 seeds for each framework."""
+"""The differential tests of the schedulers: 500 seeds for each framework, of which CI runs 20."""
 
 import logging
-import os
 
 import apscheduler_differential
 import beat_differential
 import pytest
 
-SEEDS, GROUP = int(os.environ.get("KVRAFT_TEST_HISTORIES", "500")), 20
+SEEDS, GROUP = 500, 20
+LATER_GROUPS = [pytest.param(first, marks=pytest.mark.long) for first in range(GROUP, SEEDS, GROUP)]
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, GROUP))
+@pytest.mark.parametrize("first", [0, *LATER_GROUPS])
 @pytest.mark.parametrize(
     "framework", [apscheduler_differential, beat_differential], ids=["apscheduler", "celery"]
 )

@@ -1,17 +1,15 @@
 """Real APScheduler and `celery beat` processes on a real cluster: deployments and outages."""
 
-import os
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
 from datetime import datetime
 from itertools import pairwise
 
 import pytest
-from released import environment_of
-from waiting import until
-
-from kvraft_client.testing import LocalCluster
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
 
 NOTE = """
 import os
@@ -77,32 +75,22 @@ PROGRAMS = {
 }
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("cluster")) as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def versions(tmp_path_factory):
-    return {"old": environment_of(tmp_path_factory.mktemp("release"), "0.3"), "new": os.environ}
-
-
 class Workers:
     """Processes of one program. Each ends in its regular way when its input is closed."""
 
-    def __init__(self, folder, versions, variables):
-        self._folder, self._versions, self._variables = folder, versions, variables
+    def __init__(self, folder, variables):
+        self._folder, self._variables = folder, variables
         self.processes = []
         (folder / "notes").touch()
 
     def start(self, program, version):
+        environment = environment_of(None if version == "new" else version)
         (self._folder / "program.py").write_text(NOTE + PROGRAMS[program])
         with (self._folder / "log").open("a") as log:
             process = subprocess.Popen(
                 [sys.executable, "program.py", program],
                 cwd=self._folder,
-                env={**self._versions[version], **self._variables, "VERSION": version},
+                env={**environment, **self._variables, "VERSION": version},
                 stdin=subprocess.PIPE,
                 stderr=log,
             )
@@ -128,9 +116,9 @@ class Workers:
 
 
 @pytest.fixture
-def workers(cluster, versions, tmp_path):
+def workers(cluster, tmp_path):
     variables = {"KVRAFT_ENDPOINTS": cluster.endpoints, "NAME": tmp_path.name}
-    found = Workers(tmp_path, versions, variables)
+    found = Workers(tmp_path, variables)
     yield found
     for each in found.processes:
         each.send_signal(signal.SIGKILL)
@@ -160,12 +148,12 @@ def assert_no_repeated_run(cluster, workers, name, program):
 
 
 @pytest.mark.parametrize("program", ["threads", "celery"])
-def test_a_deployment_from_the_last_release_and_back_repeats_no_run(
-    cluster, workers, tmp_path, program
+def test_a_deployment_from_a_release_and_back_repeats_no_run(
+    release, cluster, workers, tmp_path, program
 ):
-    running = [workers.start(program, "old") for _ in range(2)]
-    workers.wait_for(2, "old")
-    for version in "new", "old":
+    running = [workers.start(program, release) for _ in range(2)]
+    workers.wait_for(2, release)
+    for version in "new", release:
         before, running = running, [workers.start(program, version) for _ in range(2)]
         workers.wait_for(8)
         workers.stop(*before)
@@ -180,7 +168,10 @@ def test_an_outage_neither_ends_a_scheduler_nor_prevents_its_exit(
 ):
     leaving, staying = (workers.start(program, "new") for _ in range(2))
     workers.wait_for(3)
-    with cluster.pause("n1"), cluster.pause("n2"):
+    with ExitStack() as stack:
+        for node in cluster.of("n1 n2"):
+            node.pause()
+            stack.callback(node.resume)
         until(lambda: workers.log().count("waiting for the store") >= 2, 60)
         workers.stop(leaving)
         assert staying.poll() is None

@@ -1,20 +1,17 @@
 """The servers that the clients call: single nodes, and nginx in front of a node."""
 
-import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import nginx
 import trustme
 from cryptography.hazmat.primitives import serialization as formats
-from interop.drivers import LIMIT_S, Target
-from waiting import until
+from tests.harness.cluster import Cluster, Node, Tls
+from tests.harness.waiting import until
 
 from kvraft_chaos.machine import free_ports
+from tests.interop.drivers import Target
 
 CLUSTER = "shop"
 NODES = ("plain", "tls", "plain-http", "tls-http", "tls-grpcio")
@@ -68,60 +65,29 @@ def issue_certificates(folder: Path) -> None:
         (folder / f"{name}.key").write_bytes(pem)
 
 
-class Node:
-    """A `kvraft serve` process that is a cluster by itself."""
-
-    def __init__(self, configuration: str, folder: Path, certificates: Path) -> None:
-        features = configuration.split("-")
-        client, peer, metrics, http = (f"127.0.0.1:{port}" for port in free_ports(4))
-        self.target = Target(client, certificates if "tls" in features else None)
-        self._metrics, self._log = f"http://{metrics}/metrics", folder / "log"
-        self._command = [sys.executable, "-m", "kvraft", "serve", "--single", "--cluster", CLUSTER]
-        self._command += ["--data-dir", folder / "data", "--listen", client]
-        self._command += ["--peer-listen", peer, "--metrics-listen", metrics]
-        if "tls" in features:
-            for option, name in {"ca": "ca.pem", "cert": "node.pem", "key": "node.key"}.items():
-                self._command += [f"--client-tls-{option}", certificates / name]
-        if "http" in features:
-            self._command += ["--http-listen", http]
-        if "grpcio" in features:
-            self._command += ["--grpc-server", "grpcio"]
-
-    def start(self) -> None:
-        with self._log.open("a") as log:
-            self._process = subprocess.Popen(self._command, stderr=log)
-        until(self._is_leader, LIMIT_S)
-
-    def stop(self) -> None:
-        """Stop the node gracefully; fail if it has logged an exception."""
-        self._process.terminate()
-        try:
-            status = self._process.wait(LIMIT_S)
-        finally:
-            self._process.kill()
-        log = self._log.read_text()
-        assert (status, "Traceback" in log) == (0, False), log
-
-    def metric(self, name: str) -> float:
-        with build_opener(ProxyHandler({})).open(self._metrics, timeout=LIMIT_S) as response:
-            (value,) = re.findall(rf"^kvraft_{name} (.+)$", response.read().decode(), re.MULTILINE)
-        return float(value)
-
-    def connections(self) -> set[str]:
-        """Return the origins of the connections to the client port, also recently closed ones."""
-        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-        return {row[2] for row in rows if row[1].endswith(f":{port_of(self.target):04X}")}
-
-    def _is_leader(self) -> bool:
-        assert self._process.poll() is None, self._log.read_text()
-        try:
-            return nginx.is_open(port_of(self.target)) and self.metric("is_leader") == 1
-        except OSError:
-            return False
+@contextmanager
+def single_node(configuration: str, folder: Path, certificates: Path) -> Iterator[Node]:
+    features = configuration.split("-")
+    options = ["--cluster", CLUSTER, *(["--grpc-server", "grpcio"] if "grpcio" in features else [])]
+    files = Tls(*(certificates / name for name in ("ca.pem", "node.pem", "node.key")))
+    listeners = {"http": "http" in features, "tls": files if "tls" in features else None}
+    with Cluster(folder, 1, options=options, metrics=True, **listeners) as cluster:
+        (node,) = cluster.start()
+        yield node
+        assert node.stop() == 0
 
 
-def port_of(target: Target) -> int:
-    return int(target.address.rpartition(":")[2])
+def restart(node: Node) -> None:
+    assert node.stop() == 0
+    node.start()
+    until(node.is_ready)
+
+
+def connections(node: Node) -> set[str]:
+    """Return the origins of the connections to the client port, also recently closed ones."""
+    port = int(node.endpoint.rpartition(":")[2])
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+    return {row[2] for row in rows if row[1].endswith(f":{port:04X}")}
 
 
 @contextmanager

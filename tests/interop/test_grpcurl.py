@@ -6,23 +6,17 @@ from base64 import b64encode
 from uuid import uuid4
 
 import pytest
-from interop.builds import build_go, require_tools
-from interop.drivers import LIMIT_S
-from interop.servers import NODES, PROXIES
+from tests.harness.waiting import LIMIT_S
 
 from kvraft.api.services import SERVICES
+from tests.harness import tools
+from tests.interop.servers import NODES, PROXIES
 
 pytestmark = pytest.mark.timeout(900)  # the first test downloads and compiles grpcurl
 
 
-@pytest.fixture(scope="session")
-def program(tmp_path_factory):
-    require_tools("grpc-go")
-    return build_go("github.com/fullstorydev/grpcurl/cmd/grpcurl", tmp_path_factory.mktemp("curl"))
-
-
 @pytest.fixture(params=[*NODES, *PROXIES])
-def grpcurl(request, program, target_of):
+def grpcurl(request, target_of):
     """Run grpcurl with the requests as its input; return its output."""
     address, folder = target_of(request.param)
     options = ["-plaintext"]
@@ -32,7 +26,13 @@ def grpcurl(request, program, target_of):
 
     def run(words, *requests, status=0):
         done = subprocess.run(
-            [program, *options, *(["-d", "@"] if requests else []), address, *words.split()],
+            [
+                tools.grpcurl(),
+                *options,
+                *(["-d", "@"] if requests else []),
+                address,
+                *words.split(),
+            ],
             input="".join(map(json.dumps, requests)),
             capture_output=True,
             encoding="utf-8",

@@ -6,18 +6,17 @@ from collections import Counter
 from functools import partial
 from uuid import uuid4
 
-import nginx
 import pytest
 from grpc import StatusCode
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
-from interop.builds import TOOLS, missing_tools
-from interop.servers import CLUSTER, NODES, PROXIES
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1.kv_pb2 import CompareAndSetRequest, Expect, GetRequest, PutRequest
 from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
 from kvraft.v1.watch_pb2 import WatchRequest
+from tests.harness.tools import GRPC_CLIENTS
+from tests.interop.servers import CLUSTER, NODES, PROXIES, connections, restart
 
 pytestmark = pytest.mark.timeout(900)  # the first test of a client downloads and compiles it
 
@@ -26,15 +25,9 @@ GRANT, KEEP_ALIVE = (f"kvraft.v1.LeaseService/{name}" for name in ("Grant", "Kee
 WATCH = "kvraft.v1.WatchService/Watch"
 LIMITS = ServiceLimits()
 ROUTES = [
-    *((client, node) for client in TOOLS for node in NODES),
+    *((client, node) for client in GRPC_CLIENTS for node in NODES),
     *(("grpcio-newest", proxy) for proxy in PROXIES),  # the node sees only nginx's own HTTP/2
 ]
-USABLE = [
-    (client, server)
-    for client, server in ROUTES
-    if not missing_tools(client) and (server in NODES or nginx.BINARY)
-]
-"""The routes for the tests that use all clients at once. The other tests report what is missing."""
 
 
 @pytest.fixture(params=ROUTES, ids="+".join)
@@ -42,7 +35,7 @@ def route(request):
     return request.param
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def caller_of(driver_of, target_of):
     return lambda client, server: partial(driver_of(client).start, target_of(server))
 
@@ -56,7 +49,7 @@ def call(route, caller_of):
 @pytest.fixture
 def callers(configuration, caller_of):
     """The `call` of every route that leads to the node of a configuration."""
-    routes = (route for route in USABLE if PROXIES.get(route[1], route[1]) == configuration)
+    routes = (route for route in ROUTES if PROXIES.get(route[1], route[1]) == configuration)
     return [caller_of(*route) for route in routes]
 
 
@@ -162,11 +155,11 @@ def test_the_node_frees_cancelled_watches(configuration, node_of, callers, key):
     node = node_of(configuration)
     request = WatchRequest(key=key, progress_ms=LIMITS.watch_progress_max_ms)
     watches = [open_watch(call, request, timeout_s=600) for call in callers]
-    until(lambda: node.metric("watches") == len(watches))
+    until(lambda: node.metric("kvraft_watches") == len(watches))
 
     for watch in watches:
         cancel(watch)
-    until(lambda: node.metric("watches") == 0)
+    until(lambda: node.metric("kvraft_watches") == 0)
 
 
 def test_a_keepalive_stream_answers_each_request_and_ends_with_the_requests(call):
@@ -206,12 +199,12 @@ def test_many_calls_share_a_connection(call, key):
 @pytest.mark.parametrize("proxy", PROXIES)
 def test_nginx_reuses_its_connections(proxy, caller_of, node_of, key):
     call, node = caller_of("grpcio-newest", proxy), node_of(proxy)
-    before = node.connections()
+    before = connections(node)
     for _ in range(20):
         call(PUT, PutRequest(key=key)).result()
         assert call(PUT, PutRequest()).status().code is StatusCode.INVALID_ARGUMENT
 
-    assert len(node.connections() - before) < 10  # nginx drops a connection that gets a late frame
+    assert len(connections(node) - before) < 10  # nginx drops a connection that gets a late frame
 
 
 def test_health(call):
@@ -228,7 +221,7 @@ def test_idle_streams_survive_keepalive_pings(caller_of, key):
     """grpcio and grpc-js ping every 3 s, the others every 10 s. nginx only answers pings."""
     idle_ms = LIMITS.keepalive_ms + LIMITS.keepalive_timeout_ms + 4_000
     request = WatchRequest(key=key, progress_ms=idle_ms)
-    callers = [caller_of(*route) for route in USABLE]  # builds the clients
+    callers = [caller_of(*route) for route in ROUTES]  # builds the clients
     spares = [open_watch(call, request) for call in callers]
     watches = [open_watch(call, request) for call in callers]
     started = time.monotonic()
@@ -253,8 +246,7 @@ def test_clients_continue_after_a_graceful_restart(configuration, node_of, calle
         stream.response()
     busy = [call(PUT, PutRequest(key=key + b"/busy")) for _ in range(30) for call in callers]
 
-    node.stop()
-    node.start()
+    restart(node)
 
     codes = Counter(put.status(after_responses=True).code for put in busy)
     if "grpcio" in configuration:  # that server cancels the calls that it has not accepted yet

@@ -6,28 +6,27 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 
 import pytest
-from interop.drivers import LIMIT_S
-from released import RELEASES, environment_of
+from tests.harness.releases import RELEASES, environment_of, folder_of
+from tests.harness.waiting import LIMIT_S
+
+from tests.interop.servers import restart
 
 PROGRAM = Path(__file__).with_name("released_program.py")
 
 
 @pytest.mark.parametrize("configuration", ["plain", "tls-http"])
-def test_released_clients_work(configuration, node_of, tmp_path):
-    node = node_of(configuration)
-    command = [sys.executable, PROGRAM, *filter(None, node.target)]
+def test_released_clients_work(configuration, node_of, target_of):
+    command = [sys.executable, PROGRAM, *filter(None, target_of(configuration))]
     programs = {}
     with ExitStack() as stack:
         for release in RELEASES:
-            (folder := tmp_path / release).mkdir()
-            environment = environment_of(folder, release)
+            folder, environment = folder_of(release), environment_of(release)
             programs[folder] = Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True)
             stack.callback(stack.enter_context(programs[folder]).kill)
         for folder, program in programs.items():
             assert Path(program.stdout.readline()).is_relative_to(folder)
 
-        node.stop()
-        node.start()
+        restart(node_of(configuration))
 
         for folder, program in programs.items():
             program.stdin.close()

@@ -1,7 +1,7 @@
-"""A worker process that runs on release 0.3.0 and on this tree, and calls idempotent functions.
+"""A worker process that runs on this tree and on releases from 0.3 on.
 
-Each input line is a JSON list of a function's name and a key. Each output line is the `repr` of the
-result, or the name of the error. Every run of a function appends a line to the file in `argv[1]`.
+Each input line is a JSON list of an idempotent function's name and a key. Each output line is the
+`repr` of the result, or the name of the error. Every run appends a line to the file in `argv[1]`.
 """
 # ruff: noqa: T201 - it answers on standard output
 
@@ -12,7 +12,7 @@ import sys
 import warnings
 from dataclasses import dataclass
 from decimal import Decimal
-from inspect import iscoroutine, signature
+from inspect import getfile, iscoroutine, signature
 from pathlib import Path
 from uuid import UUID
 
@@ -115,7 +115,7 @@ def other_customer(key):
 
 def main():
     warnings.simplefilter("ignore")
-    print(json.dumps(HAS_TYPED), flush=True)
+    print(getfile(KvraftError), flush=True)
     with asyncio.Runner() as runner:
         for line in sys.stdin:
             name, key = json.loads(line)

@@ -7,7 +7,6 @@ import secrets
 import shlex
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -15,6 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from tests.harness.waiting import until
 from writer_checks import Application
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,7 +27,6 @@ IMAGE = os.environ.get("KVRAFT_TEST_IMAGE") or MANIFEST_IMAGE
 SELECTOR = "--selector app.kubernetes.io/name=kvraft"
 LIMIT_S = 240.0
 """Time limit for pods to reach a state, which includes pulling the image and binding volumes."""
-POLL_S = 1.0
 SMALLER = {
     "requests: {cpu: 500m, memory: 1Gi}": "requests: {cpu: 50m, memory: 128Mi}",
     "cpu: 500m #": "cpu: 100m #",
@@ -46,15 +45,6 @@ def smaller(text: str) -> str:
     for old, new in SMALLER.items():
         text = text.replace(old, new)
     return text
-
-
-def poll(condition: Callable[[], Any], what: str) -> Any:
-    """Return the first true result of `condition`. Polls are rare, because each starts kubectl."""
-    deadline = time.monotonic() + LIMIT_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"gave up waiting for {what}"
-        time.sleep(POLL_S)
-    return value
 
 
 def program(name: str) -> list[str]:
@@ -150,7 +140,7 @@ class Namespace:
             pods = self.pods()
             return len(pods) == count and all(map(test, pods.values()))
 
-        poll(arrived, f"{count} pods with {test.__name__}")
+        until(arrived, LIMIT_S, f"{count} pods with {test.__name__}")
         return pods
 
     def status(self, pod: str = "kvraft-0") -> dict[str, Object]:
@@ -171,7 +161,7 @@ class Namespace:
     def start_writer(self, spec: Object, prefix: str) -> Application:
         """Start steady_writer.py in the pod `writer`, in place of an earlier one."""
         self.start_pod("writer", spec, [*program("steady_writer"), prefix, "http"])
-        poll(lambda: started_at(self.get("pod writer")), "the writer's pod")
+        until(lambda: started_at(self.get("pod writer")), LIMIT_S, "the writer's pod")
         return Application(
             prefix,
             lambda: self.run("kubectl logs writer"),
@@ -213,7 +203,7 @@ class Namespace:
             statuses = now["status"].get("ephemeralContainerStatuses", ())
             return {it["name"]: it["state"].get("terminated") for it in statuses}.get(container)
 
-        exit_code = poll(ended, "the end of the partition")["exitCode"]
+        exit_code = until(ended, LIMIT_S, "the end of the partition")["exitCode"]
         assert exit_code == 0, self.run(f"kubectl logs {name} -c {container}")
         assert False in readiness, f"{name} stayed ready during the partition"
 
@@ -234,7 +224,11 @@ def namespace(length: int, folder: Path) -> Iterator[Namespace]:
     kube = Namespace(CONTEXT, name, folder)
     kube.run(f"kubectl create namespace {name}")
     try:
-        poll(lambda: kube.attempt("kubectl get sa default").returncode == 0, "the service account")
+        until(
+            lambda: kube.attempt("kubectl get sa default").returncode == 0,
+            LIMIT_S,
+            "the service account",
+        )
         yield kube
     finally:
         policies = "validatingadmissionpolicy,validatingadmissionpolicybinding"

@@ -7,7 +7,7 @@ import tempfile
 import psycopg
 import pytest
 from postgres_programs import programs, unprivileged
-from waiting import until
+from tests.harness.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def postgres():
         address = f"host={folder} port=5432 user=test dbname=postgres"
         with subprocess.Popen([directory / "postgres", *serve], **options) as server:
             try:
-                until(lambda: is_ready(server, address), 120.0)
+                until(lambda: is_ready(server, address))
                 yield address
             finally:
                 server.send_signal(signal.SIGINT)

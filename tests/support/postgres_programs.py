@@ -5,7 +5,7 @@ import pwd
 import shutil
 from pathlib import Path
 
-from required_programs import missing
+import pytest
 
 
 def programs():
@@ -13,7 +13,7 @@ def programs():
     on_path = shutil.which("initdb")
     found = [Path(on_path)] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     if not found:
-        missing("PostgreSQL (no initdb on the PATH or in /usr/lib/postgresql)")
+        pytest.skip("PostgreSQL is not installed: no initdb on the PATH or in /usr/lib/postgresql")
     return found[-1].resolve().parent
 
 

@@ -1,4 +1,4 @@
-"""Fixtures for `kvraft lock` and `kvraft once` as real processes, on a real cluster."""
+"""A fixture for `kvraft lock` and `kvraft once` as real processes, on a real cluster."""
 
 import os
 import signal
@@ -9,14 +9,6 @@ from contextlib import suppress
 import pytest
 
 from kvraft.cli.locks.descendants import descendants_of
-from kvraft_chaos.testing import LocalCluster
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    """Three nodes."""
-    with LocalCluster(tmp_path_factory.mktemp("cluster")) as started:
-        yield started
 
 
 @pytest.fixture
@@ -24,11 +16,18 @@ def machine(cluster, tmp_path):
     """Start `kvraft WORDS` in the test's folder, without a terminal; `by` is what runs it."""
     started = []
 
-    def start(*words, endpoints=cluster.endpoints, env=os.environ, by=(), stderr=subprocess.PIPE):
+    def start(
+        *words,
+        endpoints=cluster.endpoints,
+        env=os.environ,
+        by=(),
+        stderr=subprocess.PIPE,
+        cwd=tmp_path,
+    ):
         started.append(
             subprocess.Popen(
                 [*by, sys.executable, "-m", "kvraft", *words],
-                cwd=tmp_path,
+                cwd=cwd,
                 env={**env, "KVRAFT_ENDPOINTS": endpoints},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,

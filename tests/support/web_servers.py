@@ -13,7 +13,7 @@ from http.client import HTTPResponse
 from pathlib import Path
 
 from served_shop import receipt
-from waiting import until
+from tests.harness.waiting import until
 
 TIMEOUT_S = 120
 """The limit for any one wait. It includes the start of a server on a busy machine."""

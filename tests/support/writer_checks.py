@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from itertools import pairwise
 from typing import NamedTuple
 
+from tests.harness.waiting import until
+
 WAIT_S = 5.0
 """The longest time between two acknowledged writes while a majority of the nodes runs."""
 PARTITION_S = 15.0
@@ -54,13 +56,14 @@ class Writer:
 
     def _await_writes(self):
         """Wait until each connection has had a new write acknowledged; return all events."""
-        known, end = len(self._events()), time.monotonic() + LIMIT_S
-        while True:
+        known = len(self._events())
+
+        def complete_events():
             events = self._events()
-            if {each["kind"] for each in events[known:] if "key" in each} == self._kinds:
-                return events
-            assert time.monotonic() < end, f"no acknowledged writes: {events[-3:]}"
-            time.sleep(1)  # each poll starts a program
+            kinds = {each["kind"] for each in events[known:] if "key" in each}
+            return kinds == self._kinds and events
+
+        return until(complete_events, LIMIT_S, "an acknowledged write on each connection")
 
     @contextmanager
     def step(self, name):

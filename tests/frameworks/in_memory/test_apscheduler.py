@@ -25,7 +25,7 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 from apscheduler_differential import difference
-from waiting import until
+from tests.harness.waiting import eventually, until
 
 from kvraft_client import Client, InvalidRequest
 from kvraft_client import operations as op
@@ -35,8 +35,6 @@ from kvraft_client._scheduling.identity import describe
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of
 from kvraft_client.idempotency import Runs, this_run
-
-pytestmark = pytest.mark.slow
 
 NEVER_LATE = {"misfire_grace_time": None}
 """However busy the machine is."""
@@ -80,12 +78,6 @@ def started(*schedulers):
         yield
 
 
-async def eventually(condition):
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def ago(**amount):
     return datetime.now(UTC) - timedelta(**amount)
 
@@ -102,14 +94,6 @@ def send_mail(to):
 
 
 # -- Beside the original
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_the_processes_run_what_one_with_a_persistent_job_store_runs(seed):
-    """`make frameworks` runs 500 seeds."""
-    runs, found = difference(seed)
-    assert runs
-    assert found is None
 
 
 def test_the_comparison_finds_a_dispatcher_that_ignores_running_instances(monkeypatch):

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client import Client
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor

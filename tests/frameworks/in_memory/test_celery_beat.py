@@ -17,8 +17,6 @@ from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import Runs
 from kvraft_client.schedules import Schedule
 
-pytestmark = pytest.mark.slow
-
 NOON = datetime(2026, 12, 22, 12, tzinfo=UTC)
 HOUR, DAY = 3_600, 86_400
 LAST = "kvraft/last/beat/shop/"
@@ -64,14 +62,6 @@ def beats(kvraft_store):
 def kv(kvraft_store):
     with Client(kvraft_store.endpoints) as client:
         yield client
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_the_beats_send_what_celerys_own_scheduler_sends(seed):
-    """`make frameworks` runs 500 seeds."""
-    sent, found = difference(seed)
-    assert sent
-    assert found is None
 
 
 def test_the_comparison_finds_a_scheduler_that_forgets_since_when_an_entry_waits():

@@ -9,9 +9,8 @@ from decimal import Decimal
 from functools import wraps
 
 import pytest
-from patience import be_patient
 from pydantic import BaseModel, Field
-from waiting import until
+from tests.harness.waiting import be_patient, until
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import (

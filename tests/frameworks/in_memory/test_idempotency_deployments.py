@@ -122,7 +122,6 @@ def call_of(key, levels, kinds, runs, *, is_first):
     return deploy(charge)(order=key, cart=cart(items=items, **passed[1]), **passed[0])
 
 
-@pytest.mark.slow
 @settings(
     max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None
 )
@@ -317,7 +316,6 @@ def test_a_wide_model_in_a_record_without_names(kv):
         charge("17", wide(before, field2=1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prices", [(1, 1), (Decimal("1.0"), Decimal("1.00"))], ids=str)
 @pytest.mark.parametrize("position", [2, 99], ids=["inserted", "appended"])
 def test_three_models_gain_a_field_in_a_record_without_names(kv, position, prices):

@@ -1,6 +1,5 @@
 """The `Idempotency-Key` header in FastAPI, Flask and Django."""
 
-import asyncio
 import gzip
 import json
 from contextlib import ExitStack, closing, suppress
@@ -12,6 +11,7 @@ import pytest
 from django.db import models
 from fastapi import BackgroundTasks
 from pydantic import SecretStr
+from tests.harness.waiting import eventually
 from web_apps import FRAMEWORKS, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
@@ -194,8 +194,7 @@ def test_a_response_does_not_wait_for_background_tasks(node):
     web.app.router.routes.clear()
 
     async def later(run):
-        while not web.sent:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: web.sent)
         with pytest.raises(InvalidRequest, match="already finished"):
             run.write()
         done.append(1)

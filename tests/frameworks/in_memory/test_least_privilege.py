@@ -14,7 +14,7 @@ from itertools import count
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
-from waiting import until
+from tests.harness.waiting import until
 from web_apps import Asgi, Wsgi
 
 from kvraft_client import PermissionDenied, recipes, shared
@@ -229,7 +229,6 @@ def test_options_repeat_and_combine_with_grants(node):
     assert {"read a/*", *records("kvraft/once/x/*"), *records("kvraft/once/y/*")} < set(before)
 
 
-@pytest.mark.slow
 def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
     from apscheduler.schedulers.background import BackgroundScheduler  # noqa: PLC0415 - slow
 
@@ -249,7 +248,6 @@ def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
     assert "could not record" not in client_log(caplog)
 
 
-@pytest.mark.slow
 def test_celery_beat_sends_once_it_has_the_grants_in_its_warning(node, caplog):
     from celery import Celery  # noqa: PLC0415 - slow to import
 

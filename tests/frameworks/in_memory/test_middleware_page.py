@@ -13,7 +13,7 @@ from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
 from django.test import override_settings
 from fastapi import Depends
-from waiting import until
+from tests.harness.waiting import until
 from web_apps import Asgi, Wsgi, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure

@@ -8,6 +8,7 @@ from io import BytesIO
 import pytest
 from fastapi import FastAPI
 from fastapi.responses import StreamingResponse
+from tests.harness.waiting import eventually
 from web_apps import FRAMEWORKS, Asgi, Wsgi, scope_of
 
 from kvraft_client import NotApplied
@@ -95,8 +96,7 @@ def test_asgi_handler_outlives_the_cancellation_of_its_request(wrap, caplog):
         with pytest.raises(asyncio.CancelledError):
             await request
         resume.set()
-        while "ZeroDivisionError: a background task" not in caplog.text:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: "ZeroDivisionError: a background task" in caplog.text)
 
     web = wrap(app)
     web.run(asyncio.wait_for(cancel_request(), 30))
@@ -111,8 +111,7 @@ def test_asgi_closed_connection_stops_neither_handler_nor_background_task(wrap, 
 
     async def app(scope, receive, send):
         await sending(START, part(first), part(b".", more=False))(scope, receive, send)
-        while not failed_sends:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: failed_sends)
         ended.append(True)
 
     async def send(message):

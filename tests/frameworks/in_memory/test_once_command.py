@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import command_line
 import pytest
 import time_machine
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client.idempotency import idempotent
 from kvraft_client.marks import new_record

@@ -5,7 +5,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client import Client, InvalidRequest, KeyReused, actions, operations
 from kvraft_client.recipes import Bookings, Queue

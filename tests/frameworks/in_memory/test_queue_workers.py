@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from waiting import until
+from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, Client, ClientClosed, StaleFence, Unavailable, operations
 from kvraft_client.actions import add

@@ -6,7 +6,7 @@ from threading import Event, Thread
 from threading import enumerate as enumerate_threads
 
 import pytest
-from waiting import until
+from tests.harness.waiting import own_time, until
 
 from kvraft_client import Client, Unavailable, Watch, shared
 from kvraft_client.settings import Settings
@@ -36,11 +36,11 @@ def outage(kvraft_store, settings, monkeypatch):
 
 def test_a_process_that_starts_during_an_outage_waits_only_once(outage):
     found = Settings("shop/")
-    started = time.monotonic()
+    started = own_time()
     for _ in range(100):  # 20 s if each read waited
         with pytest.raises(Unavailable, match="could not be read"):
             found.get("colour", "a default is not returned as if it were the setting")
-    assert time.monotonic() - started < 10
+    assert own_time() - started < 10
     assert found.cut_off_s == inf
 
     outage.heal()

@@ -110,7 +110,6 @@ def run_tests(tmp_path):
     return run
 
 
-@pytest.mark.slow
 def test_no_test_reaches_the_cluster_of_the_shell(run_tests, nodes):
     node = nodes.start("shop")
     with Client(node.endpoint) as kv:
@@ -120,6 +119,5 @@ def test_no_test_reaches_the_cluster_of_the_shell(run_tests, nodes):
         assert kv.put("shop/title", "real").mod_revision == before + 1
 
 
-@pytest.mark.slow
 def test_the_program_can_be_imported_without_any_cluster(run_tests):
     assert "8 passed, 1 skipped" in run_tests(TITLE="untitled")

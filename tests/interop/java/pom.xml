@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Maven only downloads the libraries; ../builds.py runs the compiler. -->
+<!-- Maven only downloads the libraries; tests/harness/tools.py runs the compiler. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>kvraft</groupId>
