@@ -19,6 +19,7 @@ tests/unit/client/test_client_pickles.py
 tests/unit/client/test_client_pipeline.py
 tests/unit/client/test_client_threads_of_grpc.py
 tests/unit/client/test_client_watch.py
+tests/integration/client/test_client_interrupts.py
 tests/unit/frontends/grpc/test_server.py
 tests/unit/frontends/http/test_calls.py
 tests/exhaustive/frontends/test_http_connection.py
@@ -27,32 +28,39 @@ tests/unit/cli/test_cli_conditions.py
 tests/unit/cli/test_cli_help.py
 tests/unit/cli/test_cli_tls_variables.py
 tests/unit/cli/test_cli_users_text.py
-tests/frameworks/in_memory/test_apscheduler.py
-tests/frameworks/in_memory/test_celery_beat.py
 tests/frameworks/in_memory/test_idempotency_celery.py
 tests/frameworks/in_memory/test_idempotency_deployments.py
 tests/frameworks/in_memory/test_idempotency_fingerprints.py
+tests/frameworks/in_memory/test_idempotency_results.py::test_a_type_alias_is_followed
 tests/frameworks/in_memory/test_middleware_page.py
 tests/test_stored_log.py
 "
+# The other suites run these tests with recent versions of APScheduler, Celery and OpenTelemetry.
+only_oldest="
+tests/frameworks/test_schedulers_beside_the_originals.py
+tests/frameworks/test_opentelemetry.py
+"
+generated_code=tests/integration/tooling/test_protos.py::test_the_generated_code_runs_without_a_warning
+log=build/versions/log.txt  # written by the first Python; replaying it must give the same states on the others
 
-check() {  # arguments: the Python command, a label for the dependency versions, and extra pip options
-    name=$1 versions=$2
-    shift 2
-    environment=build/versions/$name-$versions
-    PYENV_VERSION=$installed "$name" -m venv --clear "$environment"
-    echo "== the $versions versions with $("$environment/bin/python" --version)"
-    "$environment/bin/python" -m pip install -q --disable-pip-version-check "$@" -e '.[test]'
-    # shellcheck disable=SC2086  # one word per file
-    "$environment/bin/python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not slow' \
-        $selection "$generated_code"
-    "$environment/bin/python" tests/support/random_log.py "$log"
+uv() {  # installs many times faster than pip
+    build/versions/uv/bin/uv -q "$@"
 }
 
-log=build/versions/log.txt  # written by the first Python; replaying it must give the same states on the others
-mkdir -p build/versions
-: >"$log"
-generated_code=tests/integration/tooling/test_protos.py::test_the_generated_code_runs_without_a_warning
+install() {  # arguments: the Python command, a label for the dependency versions, and more options of the installer
+    base=$(PYENV_VERSION=$installed "$1" -c 'import sys; print(sys.executable)')
+    echo "== the $2 versions with $("$base" --version)"
+    "$base" -m venv --clear --without-pip "build/versions/$1-$2"
+    python=build/versions/$1-$2/bin/python
+    shift 2
+    uv pip install --python "$python" -e '.[test]' "$@"
+}
+
+check() {  # argument: more test files
+    # shellcheck disable=SC2086  # one word per file
+    "$python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not long' $1 $selection "$generated_code"
+    "$python" tests/support/random_log.py "$log"
+}
 
 first=
 for name in python3.11 python3.12 python3.13 python3.14; do
@@ -64,20 +72,20 @@ if [ -z "$first" ]; then
     echo "kvraft: no python3.11 or newer on PATH" >&2
     exit 1
 fi
+unset PYTHONDONTWRITEBYTECODE  # uv compiles nothing in advance
+PYENV_VERSION=$installed "$first" -m venv build/versions/uv
+build/versions/uv/bin/python -m pip install -q --disable-pip-version-check 'uv>=0.13,<0.14'
+: >"$log"
 for name in "$@" "$last"; do
-    check "$name" newest
+    install "$name" newest
+    check ""
 done
 grep -oE '"[A-Za-z-]+>=[0-9.b]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/versions/oldest.txt
-check "$first" oldest -c build/versions/oldest.txt
+install "$first" oldest -c build/versions/oldest.txt opentelemetry-sdk
+export KVRAFT_OTHER_PYTHON="$PWD/build/versions/$last-newest/bin/python"
+check "$only_oldest tests/exhaustive/simulation/test_other_python.py"
 echo "== one cluster with the oldest and the newest Python"
-"build/versions/$last-newest/bin/python" tests/support/two_pythons.py "$environment/bin/python"
-echo "== the schedulers beside the oldest APScheduler and Celery"
-KVRAFT_TEST_HISTORIES=${KVRAFT_TEST_HISTORIES:-160} "$environment/bin/python" -m pytest -q -n 2 -p no:cacheprovider \
-    tests/frameworks/test_schedulers_beside_the_originals.py
-echo "== the spans and histograms with the oldest OpenTelemetry"
-"$environment/bin/python" -m pip install -q --disable-pip-version-check -c build/versions/oldest.txt opentelemetry-sdk
-"$environment/bin/python" -m pytest -q -p no:cacheprovider tests/frameworks/test_opentelemetry.py
+"$KVRAFT_OTHER_PYTHON" -m tests.support.two_pythons "$PWD/$python"
 echo "== the generated code with protobuf 6, the version in between"
-"$environment/bin/python" -m pip install -q --disable-pip-version-check --upgrade \
-    'protobuf>=6,<7' grpcio-health-checking grpcio-reflection
-"$environment/bin/python" -m pytest -q -p no:cacheprovider "$generated_code"
+uv pip install --python "$python" --upgrade 'protobuf>=6,<7' grpcio-health-checking grpcio-reflection
+"$python" -m pytest -q -p no:cacheprovider "$generated_code"
