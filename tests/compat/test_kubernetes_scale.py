@@ -18,11 +18,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 from doc_examples import blocks
-from tests.harness.cluster import Cluster, Node
-from tests.harness.waiting import until
 
-from benchmarks.process import memory_mib
-from benchmarks.processor_time import process_s
+from benchmarks.process import memory_mib, process_s
 from tests.compat import kubernetes_load as load
 from tests.compat import manual
 from tests.compat.access import tls_options
@@ -37,6 +34,8 @@ from tests.compat.kubernetes_load import Informer, Update
 from tests.compat.leader_kills import Kill, in_background, leaders_killed
 from tests.compat.programs import LIMIT_S
 from tests.harness import tools
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import until
 
 NODES = int(os.environ.get("KVRAFT_TEST_KUBE_NODES", "1000"))
 PODS = int(os.environ.get("KVRAFT_TEST_KUBE_PODS", "20000"))
