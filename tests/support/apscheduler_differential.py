@@ -9,6 +9,7 @@ import random
 import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from itertools import pairwise
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
@@ -89,6 +90,7 @@ def offset(at, zone):
     return at.astimezone(ZoneInfo(zone)).utcoffset()
 
 
+@cache
 def draw(seed):
     """Return the time zone and the deployments of about four days."""
     rng = random.Random(seed)
