@@ -112,7 +112,6 @@ async def test_changes_come_at_once(http, tmp_path):
 
 
 @pytest.mark.skipif(browser.find() is None, reason="no browser found")
-@pytest.mark.slow
 async def test_the_console_works_below_a_path(http, tmp_path):
     """Under a Host without its port, too, which is what most settings pass on."""
     http.node.apply(Put(b"config/a", b"old"))

@@ -2,42 +2,28 @@
 # ruff: noqa: F811 - tests name the imported fixtures
 
 import json
-import os
-import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
 from console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
-from processes import kill
 
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
+from tests.harness.cluster import Cluster
 
-pytestmark = [pytest.mark.slow, NEEDS_BROWSER]
+pytestmark = NEEDS_BROWSER
 MANY = 10_000
 BROWSE_S = 3.0
 """For a page of names, on a busy machine; alone it takes a tenth of a second."""
 
 
-def start(cluster):
-    wait_until_ready(cluster, local_cluster.start(cluster, http=True))
-    assert all(node.serves_http() for node in cluster.nodes)
-
-
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("console") / ".kvraft"
-    cluster = local_cluster.describe(directory, 3, free_base_port(3, PORT_STEP))
-    try:
-        start(cluster)
-        yield cluster
-    finally:
-        local_cluster.stop(list(cluster.nodes))
+    with Cluster(
+        tmp_path_factory.mktemp("nodes"), http=True, options=["--rejoin=false"]
+    ) as cluster:
+        yield cluster.start()
 
 
 @pytest.fixture(scope="module")
@@ -503,14 +489,14 @@ def test_the_leader_is_killed_while_a_key_is_edited(console, cluster, kv):
     console.open("keys?prefix=config/&key=config/leader", follower)
     console.click("Edit")
     console.edit("new")
-    kill([leader])
+    leader.kill()
     console.click("Save")
     console.shows("Edit")
     entry = kv.get("config/leader")
     assert (entry.value, entry.version) == (b"new", 2)
     console.click("Cluster")
     console.shows(f"{leader.name} does not respond", "It cannot lose another node.")
-    start(cluster)
+    cluster.start()
     console.page.until("!document.getElementById('view').innerText.includes('not respond')")
     console.page.complaints.clear()  # a request may have been refused for want of a leader
 
@@ -529,7 +515,7 @@ def open_the_leader(console, cluster, kv):
 def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster, kv):
     leader, follower, hanging = open_the_leader(console, cluster, kv)
     console.shows("Healthy", "all 3 nodes are in contact")
-    os.kill(hanging.pid(), signal.SIGSTOP)
+    hanging.pause()
     try:
         console.shows(f"{hanging.name} does not respond", "has not responded for")
         kv.put("lag", "")
@@ -540,7 +526,7 @@ def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster
         console.shows(f"{leader.name} is the leader", f"{hanging.name} does not respond")
         assert "Healthy" not in console.text()
     finally:
-        os.kill(hanging.pid(), signal.SIGCONT)
+        hanging.resume()
 
 
 def tell_members(console, voters, learners="", down="", **more):
@@ -595,9 +581,9 @@ def test_a_node_without_a_vote_does_not_tell_of_a_lost_majority(console, cluster
 def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console, cluster, kv):
     kv.put("config/majority", "1")
     first, *others = cluster.nodes
-    with Client(f"127.0.0.1:{first.client_port}") as at_first:
+    with first.client() as at_first:
         assert at_first.get("config/majority").value == b"1"  # it may be the last to have it
-    kill(others)
+    cluster.kill(others)
     console.open("cluster", first)
     console.shows("No quorum")
     console.click("Changes")
@@ -611,7 +597,7 @@ def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console
     console.shows("1", selector=".value")
     console.shows("Showing its local data, as of", selector="#notice")
     console.click("Changes")
-    start(cluster)
+    cluster.start()
     console.shows("Live", "config/majority")
     console.page.complaints.clear()  # requests were refused
 
@@ -621,10 +607,10 @@ def test_the_node_goes_away_and_comes_back(console, cluster, kv):
     console.open("keys?prefix=config/&key=config/away")
     console.click("Edit")
     console.edit("new")
-    kill([console.node])
+    console.node.kill()
     console.shows("The node has not responded since", selector="#notice")
     console.shows("config/")
-    start(cluster)
+    cluster.start()
     console.page.until("document.getElementById('notice').innerText === ''")
     console.click("Save")
     console.shows("Edit")

@@ -10,15 +10,13 @@ import nginx
 import pytest
 from certificate_files import certificates
 from console_page import NEEDS_BROWSER, OPENINGS, Console, tab  # noqa: F401 - a fixture
-from processes import kill
-from waiting import until
 
-from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port, free_ports
+from kvraft_chaos.machine import free_ports
 from kvraft_client import Client, KvraftError
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
-pytestmark = [pytest.mark.slow, NEEDS_BROWSER]
+pytestmark = NEEDS_BROWSER
 WIDTHS = pytest.mark.parametrize("width", [1400, 390])
 PROXY = """
 upstream kvraft {{ {servers} }}
@@ -37,31 +35,27 @@ server {{
 class Closed:
     """A cluster with TLS for its clients, and with access control on."""
 
-    def __init__(self, folder):
-        self.tls = certificates(folder)
-        self.cluster = local_cluster.describe(folder / ".kvraft", 3, free_base_port(3, PORT_STEP))
+    def __init__(self, cluster):
+        self.cluster, self.tls = cluster, certificates(cluster.folder)
         self.nodes, self.tokens = self.cluster.nodes, {}
 
     def start(self):
         files = [f"--client-tls-{name}={self.tls[name]}" for name in ("cert", "key")]
-        local_cluster.start(self.cluster, [*files, "--client-tls-auth=none"], http=True)
-        with self.client() as kv:
-            until(lambda: all(each.quorum_reachable for each in kv.status()), 60)
+        self.cluster.start(*files, "--client-tls-auth=none", "--rejoin=false")
 
     def client(self, node=None):
         endpoints = self.cluster.endpoints if node is None else node.endpoint
         return Client(endpoints, ca=self.tls["ca"], token=self.tokens.get("root"), timeout=60)
 
     def followers(self):
-        with self.client() as kv:
-            leader = until(lambda: kv.status()[0].leader)
-        return [node for node in self.nodes if node.name != leader]
+        leader = self.cluster.leader()
+        return [node for node in self.nodes if node is not leader]
 
 
 @pytest.fixture(scope="module")
 def closed(tmp_path_factory):
-    made = Closed(tmp_path_factory.mktemp("closed"))
-    try:
+    with Cluster(tmp_path_factory.mktemp("closed"), http=True, metrics=True) as cluster:
+        made = Closed(cluster)
         made.start()
         with made.client() as kv:
             for user, role in {"root": "admin", "vera": "viewer"}.items():
@@ -75,8 +69,6 @@ def closed(tmp_path_factory):
 
         until(switch_on)
         yield made
-    finally:
-        local_cluster.stop(list(made.nodes))
 
 
 @pytest.fixture
@@ -159,7 +151,7 @@ def test_the_graphs_go_on_behind_a_proxy_while_a_node_restarts(console, closed, 
     with nginx.running(settings, tmp_path, spare), writing(closed, busy):
         visit(console, f"http://127.0.0.1:{front}", "cluster", closed.tokens["vera"], 390)
         until(lambda: is_busy(console))
-        kill([victim])
+        victim.kill()
         console.shows(f"for lack of a report: {victim.name}.")
         until(lambda: is_busy(console))
         assert fits(console)
@@ -175,7 +167,7 @@ def test_the_graphs_outlast_a_restart_of_their_node(console, closed, tmp_path):
     with writing(closed, busy):
         visit(console, f"https://{victim.http}", "cluster", closed.tokens["vera"], 1400)
         until(lambda: is_busy(console) and graph(console, 1)[1] >= 6)
-        kill([victim])
+        victim.kill()
         console.shows("has not responded", selector="#notice")
         before = graph(console, 1)[1]
         closed.start()

@@ -10,18 +10,16 @@ from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 
 import pytest
+from closable import wait_until_closable
 from console_page import NEEDS_BROWSER, console, tab  # noqa: F401 - fixtures
 
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, Unauthenticated
 from kvraft_client.idempotency import Runs
 from kvraft_client.marks import answer_of
 from kvraft_client.recipes import Queue
+from tests.harness.cluster import Cluster
 
-pytestmark = [pytest.mark.slow, NEEDS_BROWSER]
+pytestmark = NEEDS_BROWSER
 PASSWORD = "correct horse battery"
 USERS = {"root": "admin", "vera": "viewer", "alice": "prices"}
 AXE = "axe-core@4.14.1"
@@ -29,17 +27,13 @@ AXE = "axe-core@4.14.1"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("console") / ".kvraft"
-    cluster = local_cluster.describe(directory, 1, free_base_port(1, PORT_STEP))
-    try:
-        wait_until_ready(cluster, local_cluster.start(cluster, ("--cluster", "shop"), http=True))
-        yield cluster
-    finally:
-        local_cluster.stop(list(cluster.nodes))
+    with Cluster(tmp_path_factory.mktemp("nodes"), 1, http=True) as cluster:
+        yield cluster.start("--cluster", "shop", "--rejoin=false")
 
 
 @pytest.fixture(scope="module")
 def tokens(cluster):
+    wait_until_closable(cluster.endpoints)
     with Client(cluster.endpoints) as anybody:
         access = anybody.access
         access.set_role("prices", ["read prices/", "write prices/eu/", "read shared/a/"])

@@ -69,6 +69,8 @@ class Node:
         self.options, self.environment = list(cluster.options), dict(cluster.environment)
         self._process: subprocess.Popen[bytes] | ForkedNode | None = None
         self._is_wiped = False
+        self.should_run = False
+        """Whether the node was started, and its exit was neither requested nor awaited."""
 
     def __repr__(self) -> str:
         return f"<node {self.name} at {self.endpoint}>"
@@ -84,9 +86,13 @@ class Node:
 
     def serve(self, *options: str) -> None:
         """Start without any option that names the members."""
+        own = ["--name", self.name, "--data-dir", str(self.data), *self._listeners()]
+        self.run(*own, *self.options, *options)
+
+    def run(self, *options: str) -> None:
+        """Start with only these options, for a node that has its settings elsewhere."""
         assert not self.is_running, f"{self.name} is already running"
-        command = [*self.command, "--name", self.name, "--data-dir", str(self.data)]
-        command += [*self._listeners(), *self.options, *options]
+        command = [*self.command, *options]
         inherited = os.environ if self.release is None else environment_of(self.release)
         env = {name: inherited[name] for name in inherited if not FOREIGN_VARIABLES.fullmatch(name)}
         env |= self.environment
@@ -104,6 +110,7 @@ class Node:
                     start_new_session=True,
                 )
         self._cluster.reaper.watch(self.pid)
+        self.should_run = True
 
     def _membership(self, peers: list["Node"]) -> list[str]:
         if peers == [self]:
@@ -133,11 +140,13 @@ class Node:
 
     def send_signal(self, number: int) -> None:
         """Send a signal if the node is running, and return at once."""
+        self.should_run &= number not in (signal.SIGTERM, signal.SIGKILL)
         if self._process is not None:
             self._process.send_signal(number)
 
     def exit_status(self) -> int:
         """Wait until the process has exited, and return its status."""
+        self.should_run = False
         until(lambda: not self.is_running, self._cluster.limit_s, f"{self.name} exits")
         assert self._process is not None
         assert self._process.returncode is not None
@@ -380,8 +389,8 @@ class Cluster:
         return self
 
     def wait_ready(self, nodes: Iterable[Node] | None = None) -> None:
-        """Wait until these nodes, by default the running ones, serve linearizable reads."""
-        for node in self.running if nodes is None else nodes:
+        """Wait until these nodes, by default all that should run, serve linearizable reads."""
+        for node in [each for each in self if each.should_run] if nodes is None else nodes:
             until(node.is_ready, self.limit_s, f"{node.name} is ready")
 
     def leader(self, among: Iterable[Node] | None = None) -> Node:

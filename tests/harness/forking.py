@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from selectors import EVENT_READ, PollSelector
 from typing import IO, Any
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # from <linux/prctl.h>
@@ -62,6 +63,17 @@ class ForkedNode:
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
             os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+    def wait(self, timeout: float | None = None) -> int | None:
+        if self.poll() is None:
+            with os.fdopen(os.pidfd_open(self.pid)) as exited, PollSelector() as selector:
+                selector.register(exited, EVENT_READ)
+                if not selector.select(timeout):
+                    raise subprocess.TimeoutExpired("kvraft serve", timeout or 0)
+        return self.poll()
 
 
 def _prctl(option: int, value: int) -> None:

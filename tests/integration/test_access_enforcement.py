@@ -7,29 +7,24 @@ from itertools import count
 import grpc.aio
 import pytest
 from closable import wait_until_closable
-from processes import kill
-from waiting import until
 
-from kvraft.cli.admin import local_cluster
 from kvraft.etcd import kv_pb2 as etcd_pb2
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft.v1 import cluster_pb2, kv_pb2, watch_pb2
 from kvraft.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvraft.v1.kv_pb2_grpc import KVServiceStub
 from kvraft.v1.watch_pb2_grpc import WatchServiceStub
-from kvraft_client import AsyncClient, Client, NotApplied
-
-pytestmark = pytest.mark.slow
+from kvraft_client import AsyncClient, NotApplied
+from tests.harness.waiting import LIMIT_S, eventually, until
 
 RIGHTS = ["read app/", "write app/", "lock app/"]
-WAIT_S = 60.0
 LOCAL_GET = kv_pb2.GetRequest(key=b"app/k", consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
 
 
 def add_users(cluster):
     """Create an administrator and an application, and return their tokens."""
     wait_until_closable(cluster.endpoints)
-    with Client(cluster.endpoints, timeout=WAIT_S) as client:
+    with cluster.client() as client:
         client.access.set_role("app", RIGHTS)
         for name in ("admin", "app"):
             client.access.add_user(name, roles=[name])
@@ -37,7 +32,7 @@ def add_users(cluster):
 
 
 def sent(token):
-    return {"metadata": (("authorization", token),) if token else (), "timeout": WAIT_S}
+    return {"metadata": (("authorization", token),) if token else (), "timeout": LIMIT_S}
 
 
 def code_now(node, call):
@@ -52,7 +47,7 @@ def code_now(node, call):
 
 def code_of(node, call):
     """Return a node's first verdict on a call. During an election, the node has none."""
-    return until(lambda: (code := code_now(node, call)) != "UNAVAILABLE" and code, WAIT_S)
+    return until(lambda: (code := code_now(node, call)) != "UNAVAILABLE" and code)
 
 
 def get(node, token, request=LOCAL_GET, ask=code_of):
@@ -90,7 +85,7 @@ class Traffic:
         await self._etcd.Range(etcd_pb2.RangeRequest(key=b"app/e"), **sent(self._token))
 
     async def locks(self):
-        async with self._client.lock("app/lock", ttl=WAIT_S) as lock:
+        async with self._client.lock("app/lock", ttl=LIMIT_S) as lock:
             await self._client.put("app/fenced", "v", fence=lock)
 
     async def repeat(self, call, stop):
@@ -107,21 +102,18 @@ async def test_a_cluster_under_traffic_goes_from_open_to_closed_without_a_failed
     stop, loads = asyncio.Event(), []
 
     async def some_rounds():
-        before = [dict(load.rounds) for load in loads]
-        for load, seen in zip(loads, before, strict=True):
-            while len(load.rounds) < 4 or any(
-                number < seen.get(call, 0) + 2 for call, number in load.rounds.items()
-            ):
-                await asyncio.sleep(0.01)
+        await eventually(lambda: all(len(load.rounds) == 4 for load in loads))
+        before = [(load.rounds, *each) for load in loads for each in load.rounds.items()]
+        await eventually(lambda: all(rounds[call] >= seen + 2 for rounds, call, seen in before))
 
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        admin = await enter(AsyncClient(cluster.endpoints, token=admin_token, timeout=WAIT_S))
+        admin = await enter(AsyncClient(cluster.endpoints, token=admin_token, timeout=LIMIT_S))
         for node in cluster.nodes:
-            client = await enter(AsyncClient(node.endpoint, token=token, timeout=WAIT_S))
+            client = await enter(AsyncClient(node.endpoint, token=token, timeout=LIMIT_S))
             channel = await enter(grpc.aio.insecure_channel(node.endpoint))
             loads.append(Traffic(node, client, channel, token))
-        async with AsyncClient(cluster.endpoints, timeout=WAIT_S) as anonymous:
+        async with AsyncClient(cluster.endpoints, timeout=LIMIT_S) as anonymous:
             old = await anonymous.leases.grant(600)
         request = watch_pb2.WatchRequest(key=b"app/mode", start_revision=1)  # needs no leader
         watch = WatchServiceStub(channel).Watch(request, metadata=sent(token)["metadata"])
@@ -154,7 +146,7 @@ def test_every_node_accepts_a_new_token_and_refuses_a_revoked_one_at_once(cluste
         lambda channel, it: next(WatchServiceStub(channel).Watch(watch, **sent(it))),
         lambda channel, it: KVStub(channel).Put(etcd_pb2.PutRequest(key=b"app/k"), **sent(it)),
     ]
-    with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
+    with cluster.client(token=admin_token) as admin:
         for node in cluster.nodes:  # a node can name only a user that it has learned of
             assert get(node, token, kv_pb2.GetRequest(key=b"app/k")) == "OK"
         admin.access.set_mode("dry-run")
@@ -183,41 +175,42 @@ def test_the_cluster_stays_closed_after_a_restart_a_rejoin_and_a_loss_of_quorum(
     first, second, third = cluster.nodes
     recovery = "0123456789abcdef" * 2
     (tmp_path / "recovery").write_text(f"{recovery}\n")
-    with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
+    with cluster.client(token=admin_token) as admin:
         admin.access.set_mode("on")
     for node in cluster.nodes:
         write_snapshot(node, admin_token)
-    kill([first])
-    local_cluster.start(cluster, ["--recovery-token-file", str(tmp_path / "recovery")])
-    until(lambda: get(first, token, kv_pb2.GetRequest(key=b"app/k")) == "OK", WAIT_S)
-    kill([third])
-    local_cluster.start(cluster, rejoin=[third.name])
-    until(lambda: get(third, token, kv_pb2.GetRequest(key=b"app/k")) == "OK", WAIT_S)
+    first.kill()
+    first.start("--recovery-token-file", str(tmp_path / "recovery"))
+    until(lambda: get(first, token, kv_pb2.GetRequest(key=b"app/k")) == "OK")
+    third.kill()
+    third.wipe()
+    third.start()
+    until(lambda: get(third, token, kv_pb2.GetRequest(key=b"app/k")) == "OK")
     assert [get(node, "") for node in cluster.nodes] == ["UNAUTHENTICATED"] * 3
     assert [get(node, recovery) for node in cluster.nodes] == ["OK", *["UNAUTHENTICATED"] * 2]
-    until(lambda: "uses the recovery token" in first.log.read_text(), WAIT_S)
+    until(lambda: "uses the recovery token" in first.log)
 
-    kill([second, third])
+    cluster.kill([second, third])
 
-    until(lambda: get(first, token, ask=code_now) == "UNAVAILABLE", WAIT_S)
+    until(lambda: get(first, token, ask=code_now) == "UNAVAILABLE")
     status = cluster_pb2.StatusRequest()
     assert code_now(first, lambda it: ClusterServiceStub(it).Status(status, **sent(token))) == "OK"
     assert get(first, recovery, ask=code_now) == "OK"
-    logs = "".join(node.log.read_text() for node in cluster.nodes)
+    logs = "".join(node.log for node in cluster.nodes)
     assert not any(secret in logs for secret in (recovery, token, admin_token))
 
 
 def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
     admin_token, _ = add_users(cluster)
     node = cluster.nodes[2]
-    exposed = ["--peer-listen", f"0.0.0.0:{node.peer_port}"]
-    exposed += ["--listen", f"0.0.0.0:{node.client_port}"]
+    exposed = ["--peer-listen", node.peer.replace("127.0.0.1", "0.0.0.0")]
+    exposed += ["--listen", node.endpoint.replace("127.0.0.1", "0.0.0.0")]
 
     def restart(*options):
-        local_cluster.stop([node])
-        local_cluster.start(cluster, options)
+        node.stop()
+        node.start(*options)
 
-    with Client(cluster.endpoints, token=admin_token, timeout=WAIT_S) as admin:
+    with cluster.client(token=admin_token) as admin:
 
         def all_see(*, is_open):
             def sees(client):
@@ -225,8 +218,8 @@ def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
                 return "the peer port of n3 accepts" in str(found) if is_open else not found
 
             for each in cluster.nodes:  # any of them may lead
-                with Client(each.endpoint, token=admin_token, timeout=WAIT_S) as client:
-                    until(lambda: sees(client), WAIT_S)
+                with each.client(token=admin_token) as client:
+                    until(lambda: sees(client))
 
         restart(*exposed)
         all_see(is_open=True)
@@ -236,9 +229,9 @@ def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
         restart()
         all_see(is_open=False)
         admin.access.set_mode("on")
-        until(lambda: get(node, "") == "UNAUTHENTICATED", WAIT_S)
+        until(lambda: get(node, "") == "UNAUTHENTICATED")
         write_snapshot(node, admin_token)  # the commit index file may not cover the switch yet
         restart(*exposed)
-        until(lambda: "can bypass it" in node.log.read_text(), WAIT_S)
-        until(lambda: any("can bypass it" in str(it.problems) for it in admin.status()), WAIT_S)
-    assert node.log.read_text().count("can read and change everything") == 1
+        until(lambda: "can bypass it" in node.log)
+        until(lambda: any("can bypass it" in str(it.problems) for it in admin.status()))
+    assert node.log.count("can read and change everything") == 1

@@ -10,23 +10,13 @@ from pathlib import Path
 
 import pytest
 from closable import wait_until_closable
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import LIMIT_S, until
 
 PASSWORD = "correct-horse-battery"
 KEY = b64encode(b'door\n{"event":"change"}\xff').decode()
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
 
 
 def options(audit_log):
@@ -50,7 +40,7 @@ def call(machine, path, token="", /, **fields):
         lines = [json.loads(line) for line in text.splitlines()]
         return lines and lines[0].get("code") not in (8, 14) and lines
 
-    return until(answered, LIMIT_S)
+    return until(answered)
 
 
 def close_cluster(machine):
@@ -74,7 +64,7 @@ def test_each_event_is_recorded_once_by_the_node_that_received_it(machines, tmp_
 
     def start():
         for each in everyone:
-            each.start(everyone, *options(logs[each]))
+            each.start(*options(logs[each]))
 
     start()
     wait_until_closable(",".join(each.endpoint for each in everyone))
@@ -115,16 +105,16 @@ def test_a_node_with_a_broken_audit_log_serves_warns_and_stops(machines, tmp_pat
     assert "header" in call(node, "kv/put", root, key=KEY)[0]
     expected = ['kvraft_warnings_by_code{code="AUDIT_LOG_INCOMPLETE"} 1']
     expected += [] if fault == "blocked" else ["kvraft_audit_lines_dropped_total 4"]
-    until(lambda: all(it in ask(node, "GET", "/metrics", token=root) for it in expected), LIMIT_S)
+    until(lambda: all(it in ask(node, "GET", "/metrics", token=root) for it in expected))
     node.stop()
-    assert node.ended() == 0
+    assert node.exit_status() == 0
 
 
 def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(machines, tmp_path):
     node, recovery, wrong, value = machines["n1"], *(secrets.token_hex() for _ in range(3))
     (tmp_path / "recovery").write_text(recovery)
     (tmp_path / "sitecustomize.py").write_text("import logging; logging.basicConfig(level=1)")
-    node.environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    node.environment = {"PYTHONPATH": str(tmp_path)}
     node.serve("--single", "--recovery-token-file", str(tmp_path / "recovery"), *options("stderr"))
     root = close_cluster(node)
 
@@ -142,9 +132,9 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     ]
     parts = call(node, "maintenance/snapshot", root)
     backup = b"".join(b64decode(each["result"].get("blob", "")) for each in parts)
-    process = Path(f"/proc/{node.process.pid}/cmdline").read_bytes()
+    process = Path(f"/proc/{node.pid}/cmdline").read_bytes()
     for sign in ("DEBUG", '"event":"backup"', "has sent a password without TLS"):
-        node.says(sign)
+        node.logged(sign)
     node.stop()
 
     files = b"".join(each.read_bytes() for each in node.data.rglob("*") if each.is_file())
@@ -157,25 +147,22 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     assert b"root" in files
 
 
-def test_changes_of_members_and_leadership_name_their_user(tmp_path):
-    machines, file = Machines(tmp_path, "n1 n2 n3"), tmp_path / "audit"
+def test_changes_of_members_and_leadership_name_their_user(machines, tmp_path):
+    file = tmp_path / "audit"
     (absent,) = free_ports(1)
-    try:
-        machines.begin("--audit-log", str(file))
-        endpoints = ",".join(each.endpoint for each in machines.values())
-        wait_until_closable(endpoints)
-        with Client(endpoints, timeout=LIMIT_S) as kv:
-            kv.access.add_user("olga", roles=["operator"])
-            token = kv.access.create_token("olga").secret
-        machines.serve()
-        with Client(endpoints, token=token, timeout=LIMIT_S) as kv:
-            kv.add_members({"n4": f"127.0.0.1:{absent}"})
-            kv.remove_member("n4")
-            leader = kv.transfer_leadership()
-        for each in machines.values():
-            each.stop()
-    finally:
-        machines.end()
+    machines.start("--audit-log", str(file))
+    endpoints = machines.endpoints
+    wait_until_closable(endpoints)
+    with Client(endpoints, timeout=LIMIT_S) as kv:
+        kv.access.add_user("olga", roles=["operator"])
+        token = kv.access.create_token("olga").secret
+    machines.wait_ready()
+    with Client(endpoints, token=token, timeout=LIMIT_S) as kv:
+        kv.add_members({"n4": f"127.0.0.1:{absent}"})
+        kv.remove_member("n4")
+        leader = kv.transfer_leadership()
+    for each in machines:
+        each.stop()
 
     found = events(file, "user", "outcome", "change", "add_members", "remove_members", "to")
     n4 = [f"n4=127.0.0.1:{absent}"]

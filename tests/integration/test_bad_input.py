@@ -5,9 +5,7 @@ import random
 import socket
 
 import pytest
-from waiting import until
 
-from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft_client import (
     AsyncClient,
     Client,
@@ -27,6 +25,8 @@ from kvraft_client import (
 )
 from kvraft_client.conditions import Condition, exists, json
 from kvraft_client.text import TextError
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 TRIES = 150
 STATUS_S = 30.0
@@ -126,14 +126,14 @@ CASES = {
 
 
 @pytest.fixture(scope="module")
-def kept(module_cluster: LocalCluster) -> LocalCluster:
+def kept(module_cluster: Cluster) -> Cluster:
     with Client(module_cluster.endpoints, timeout=10.0) as kv:
         kv.put("kept", b"as it was")
     return module_cluster
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_bad_request_gets_an_error_that_says_what_is_wrong(kept: LocalCluster, case: str) -> None:
+def test_a_bad_request_gets_an_error_that_says_what_is_wrong(kept: Cluster, case: str) -> None:
     call, error, text = CASES[case]
     with Client(kept.endpoints, timeout=10.0) as kv:
         with pytest.raises(error, match=text) as caught:
@@ -143,7 +143,7 @@ def test_a_bad_request_gets_an_error_that_says_what_is_wrong(kept: LocalCluster,
         assert kv.get("k") is None
 
 
-def test_a_clause_of_another_type_is_false_and_marked_as_a_mismatch(kept: LocalCluster) -> None:
+def test_a_clause_of_another_type_is_false_and_marked_as_a_mismatch(kept: Cluster) -> None:
     with Client(kept.endpoints, timeout=10.0) as kv:
         kv.put("bomb", JSON_BOMB)
         for condition in (
@@ -159,25 +159,24 @@ def test_a_clause_of_another_type_is_false_and_marked_as_a_mismatch(kept: LocalC
 
 
 @pytest.mark.parametrize("plane", ["client", "peer"])
-def test_random_bytes_on_a_port_harm_no_other_connection(kept: LocalCluster, plane: str) -> None:
+def test_random_bytes_on_a_port_harm_no_other_connection(kept: Cluster, plane: str) -> None:
     rng = random.Random(5)
     node = kept.nodes[1]
-    port = node.client_port if plane == "client" else node.peer_port
-    pids = [each.pid() for each in kept.nodes]
+    host, port = (node.endpoint if plane == "client" else node.peer).split(":")
     for number in range(TRIES):
-        with socket.create_connection(("127.0.0.1", port), timeout=5.0) as stranger:
+        with socket.create_connection((host, int(port)), timeout=5.0) as stranger:
             stranger.sendall(rng.randbytes(rng.randrange(1, 4096)))
             if number % 3 == 0:
                 stranger.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
     with Client(kept.endpoints, timeout=10.0) as kv:
         assert kv.get("kept").value == b"as it was"
         kv.put(f"after/{plane}", b"still here")
-        assert [each.pid() for each in kept.nodes] == pids
+        assert kept.running == kept.nodes
         if plane == "peer":
             until(lambda: kv.status(timeout=STATUS_S)[1].counters["malformed_frames"] >= TRIES // 2)
 
 
-def test_concurrent_commands_share_an_entry_and_about_one_fsync(kept: LocalCluster) -> None:
+def test_concurrent_commands_share_an_entry_and_about_one_fsync(kept: Cluster) -> None:
     """Many callers at once: far fewer entries than commands, and no more fsyncs than entries."""
 
     def leading() -> NodeStatus:
@@ -205,7 +204,7 @@ def test_concurrent_commands_share_an_entry_and_about_one_fsync(kept: LocalClust
     assert fsyncs <= entries * 1.2 + 10, "one fsync for an entry, and the log's idle marks"
 
 
-def test_a_deadline_that_expires_before_sending_is_not_applied(kept: LocalCluster) -> None:
+def test_a_deadline_that_expires_before_sending_is_not_applied(kept: Cluster) -> None:
     """A deadline that is over before anything was sent is NOT_APPLIED."""
     with Client(kept.endpoints) as kv:
         with pytest.raises(KvraftError) as caught:

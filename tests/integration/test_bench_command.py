@@ -9,12 +9,10 @@ import time
 
 import pytest
 from command_line import kvraft
-from waiting import until
 
 from kvraft.cli.testing.bench import WARM_S
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import until
 
 WORKLOADS = ["cas", "put", "read", "update", "lock"]
 

@@ -6,14 +6,12 @@ from pathlib import Path
 
 import pytest
 import trustme
-from machines import Machines
 
 from kvraft.net.cert_reload import POLL_S
 from kvraft_client import AsyncClient
+from tests.harness.waiting import until
 
 CALLERS = 16
-LIMIT_S = 30.0
-"""For a busy machine; otherwise it takes two looks at the files."""
 
 pytestmark = pytest.mark.asyncio
 
@@ -37,36 +35,27 @@ class Issuer:
         return [word for name, at in self.paths.items() for word in (f"--{plane}-tls-{name}", at)]
 
 
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
-
-
 async def served(endpoint: str, certificate: str) -> None:
     """Wait until a node shows this certificate."""
     host, _, port = endpoint.partition(":")
-    async with asyncio.timeout(LIMIT_S):
-        while await asyncio.to_thread(ssl.get_server_certificate, (host, int(port))) != certificate:
-            await asyncio.sleep(0.05)
+    address = host, int(port)
+    await asyncio.to_thread(until, lambda: ssl.get_server_certificate(address) == certificate)
 
 
 async def test_certificates_are_looked_at_twice_within_the_two_seconds_of_the_manual():
     assert 2 * POLL_S < 2
 
 
-@pytest.mark.slow
 async def test_no_call_fails_while_certificates_are_replaced(machines, tmp_path):
     clients, peers = (tmp_path / name for name in ("clients", "peers"))
     clients.mkdir()
     peers.mkdir()
     for_clients, for_peers = Issuer(clients), Issuer(peers)
-    everyone = list(machines.values())
+    everyone = machines.nodes
     for machine in everyone:
-        machine.start(everyone, *for_clients.flags("client"), *for_peers.flags("peer"))
+        machine.start(*for_clients.flags("client"), *for_peers.flags("peer"))
     for machine in everyone:
-        machine.says("serving clients")
+        machine.logged("serving clients")
     endpoints = ",".join(machine.endpoint for machine in everyone)
     written = dict.fromkeys(range(CALLERS), 0)
     stopping = False
@@ -89,5 +78,5 @@ async def test_no_call_fails_while_certificates_are_replaced(machines, tmp_path)
         await callers
     assert min(written.values()) > 1
     for machine in everyone:
-        machine.says("clients/cert.pem with its key and CA")
-        machine.says("peers/cert.pem with its key and CA")
+        machine.logged("clients/cert.pem with its key and CA")
+        machine.logged("peers/cert.pem with its key and CA")

@@ -13,13 +13,10 @@ from itertools import islice
 import pytest
 from command_line import kvraft
 
-from kvraft_chaos.machine import free_ports, wait_until
+from kvraft_chaos.machine import free_ports
 from kvraft_chaos.proxies import embedded_server
 from kvraft_client import Client, KvraftError
-
-pytestmark = pytest.mark.slow
-
-WAIT_S = 60.0
+from tests.harness.waiting import LIMIT_S, until
 
 
 class Proxy:
@@ -47,7 +44,7 @@ class Proxy:
 
     def stopped(self):
         self.process.send_signal(signal.SIGINT)
-        _, said = self.process.communicate(timeout=WAIT_S)
+        _, said = self.process.communicate(timeout=LIMIT_S)
         return self.process.returncode, said
 
 
@@ -67,7 +64,7 @@ def proxy(module_cluster):
 
 def test_an_application_goes_on_under_faults_and_ctrl_c_ends_them(proxy):
     front = proxy("--seed", "5", "--faults", "cut,refuse,delay")
-    with Client(front.endpoints, timeout=WAIT_S) as kv:
+    with Client(front.endpoints, timeout=LIMIT_S) as kv:
         kv.put("app", "0")
         struck = front.heard("strike")
         kv.put("app", "1")
@@ -83,7 +80,7 @@ def test_an_application_goes_on_under_faults_and_ctrl_c_ends_them(proxy):
 
 def test_commands_inject_and_heal_faults_at_once(proxy):
     front = proxy("--interactive")
-    with Client(front.endpoints, timeout=WAIT_S) as kv:
+    with Client(front.endpoints, timeout=LIMIT_S) as kv:
         kv.put("by hand", "0")
         front.say("refuse all")
         front.heard("1: refuse: all")
@@ -93,7 +90,7 @@ def test_commands_inject_and_heal_faults_at_once(proxy):
         front.heard("1: refuse of n1 n2 n3")
         front.say("heal all")
         front.heard("1: refuse is healed")
-    with Client(front.endpoints, timeout=WAIT_S) as kv:
+    with Client(front.endpoints, timeout=LIMIT_S) as kv:
         kv.put("by hand", "2")
         front.say("delay all latency_ms=700 jitter_ms=0")
         front.heard("2: delay: clients of all: 700 +/- 0 ms")
@@ -111,14 +108,14 @@ def test_commands_inject_and_heal_faults_at_once(proxy):
             front.heard(answer)
     front.say("quit")
 
-    assert front.process.wait(WAIT_S) == 0
+    assert front.process.wait(LIMIT_S) == 0
 
 
 def test_calls_are_lost_and_repeated_while_streams_pass_unchanged(proxy):
     front = proxy(
         "--faults", "", "--seed", "1", "--lose-replies", "0.2", "--repeat-requests", "0.2"
     )
-    with Client(front.endpoints, timeout=WAIT_S) as kv, kv.lock("seat", ttl=5.0) as lock:
+    with Client(front.endpoints, timeout=LIMIT_S) as kv, kv.lock("seat", ttl=5.0) as lock:
         for number in range(40):  # done once each, whatever happens to the calls
             kv.put(f"called/{number}", "x", fence=lock)
         assert kv.metrics().retried_unknown > 0
@@ -131,16 +128,16 @@ def test_calls_are_lost_and_repeated_while_streams_pass_unchanged(proxy):
 def test_waiting_for_a_lock_works_through_the_call_proxy(proxy):
     """One acquire gets several answers: queued, then granted."""
     front = proxy("--faults", "", "--repeat-requests", "0.01")
-    with Client(front.endpoints, timeout=WAIT_S) as kv, ThreadPoolExecutor(1) as pool:
+    with Client(front.endpoints, timeout=LIMIT_S) as kv, ThreadPoolExecutor(1) as pool:
 
         def hold():
-            with kv.lock("queue", ttl=5.0, wait=WAIT_S, owner="second") as lock:
+            with kv.lock("queue", ttl=5.0, wait=LIMIT_S, owner="second") as lock:
                 return lock.token
 
         with kv.lock("queue", ttl=5.0, owner="first") as first:
             token, second = first.token, pool.submit(hold)
-            wait_until(lambda: kv.describe_lock("queue").waiter_count == 1, WAIT_S, "it waits")
-        assert second.result(WAIT_S) > token
+            until(lambda: kv.describe_lock("queue").waiter_count == 1)
+        assert second.result(LIMIT_S) > token
 
 
 def test_the_proxy_removes_its_links_from_a_shared_toxiproxy(proxy):
@@ -168,7 +165,7 @@ def test_the_proxy_ends_after_its_duration(proxy):
 
     ports = {int(each.rpartition(":")[2]) for each in front.endpoints.split(",")}
     assert min(ports) >= 1_024, "port 0 stands for any free ones"
-    assert front.process.wait(WAIT_S) == 0
+    assert front.process.wait(LIMIT_S) == 0
 
 
 def failed(*arguments, **environment):

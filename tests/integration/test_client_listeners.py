@@ -8,21 +8,18 @@ import socket
 import ssl
 import subprocess
 import sys
-import urllib.request
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
 import pytest
 import trustme
-from machines import LIMIT_S, Machines
-from waiting import until
+from command_line import kvraft
 
 from kvraft.node.server import allow_open_files
-from kvraft_chaos.machine import free_ports
 from kvraft_client import Client, KvraftError
+from tests.harness.waiting import LIMIT_S, until
 
-pytestmark = pytest.mark.slow
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 
 BURST = 1_000
@@ -35,13 +32,10 @@ PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 class Site:
     """Nodes with an HTTP port and a metrics port, and certificates for them and their clients."""
 
-    def __init__(self, folder):
-        self.folder, self.authority = folder, trustme.CA()
-        self.machines = Machines(folder, "n1 n2 n3")
-        self.node = self.machines["n1"]
-        ports = (f"127.0.0.1:{port}" for port in free_ports(6))
-        self.http = {name: next(ports) for name in self.machines}
-        self.metrics = {name: next(ports) for name in self.machines}
+    def __init__(self, machines):
+        self.machines, self.node = machines, machines["n1"]
+        self.folder = folder = machines.folder
+        self.authority = trustme.CA()
         self.authority.cert_pem.write_to_path(folder / "ca.pem")
         self.ca = {"ca": str(folder / "ca.pem")}
         own = self.issue("127.0.0.1", key_type=trustme.KeyType.RSA)
@@ -55,27 +49,18 @@ class Site:
         issued.private_key_pem.write_to_path(key)
         return self.ca | {"cert": cert, "key": key}
 
-    def ports(self, name):
-        return ["--http-listen", self.http[name], "--metrics-listen", self.metrics[name]]
-
     def start_single(self, *flags):
         self.node.serve("--single", *flags)
-        self.node.says("serving clients")
+        self.node.logged("serving clients")
 
-    def metric(self, sample, name="n1"):
-        with urllib.request.urlopen(f"http://{self.metrics[name]}/metrics") as answer:
-            text = answer.read().decode()
-        return float(re.search(rf"^kvraft_{re.escape(sample)} (.*)", text, re.MULTILINE)[1])
+
+def ports(node):
+    return ["--http-listen", node.http, "--metrics-listen", node.metrics]
 
 
 @pytest.fixture
-def site(tmp_path):
-    made = Site(tmp_path)
-    yield made
-    made.machines.end()
-    assert not [
-        each.log for each in made.machines.values() if each.process and "Traceback" in each.log
-    ]
+def site(machines):
+    return Site(machines)
 
 
 def curl(url, *flags, files=None):
@@ -106,8 +91,8 @@ def dial(address):
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_the_client_port_serves_http_with_the_same_routes_and_checks(site, scheme):
     files = site.issue("alice") if scheme == "https" else {}
-    site.start_single(*site.ports("n1"), *(site.tls if files else ()))
-    client_port, http_port = (f"{scheme}://{at}" for at in (site.node.endpoint, site.http["n1"]))
+    site.start_single(*ports(site.node), *(site.tls if files else ()))
+    client_port, http_port = (f"{scheme}://{at}" for at in (site.node.endpoint, site.node.http))
     with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
         kv.put("a", "from gRPC")
         version = "2" if files else "1.1"  # with TLS, the client port prefers HTTP/2
@@ -124,14 +109,14 @@ def test_the_client_port_serves_http_with_the_same_routes_and_checks(site, schem
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_without_http_the_client_port_names_the_setting(site, scheme):
     files = site.issue("alice") if scheme == "https" else {}
-    site.start_single("--metrics-listen", site.metrics["n1"], *(site.tls if files else ()))
+    site.start_single("--metrics-listen", site.node.metrics, *(site.tls if files else ()))
     told = curl(f"{scheme}://{site.node.endpoint}/v1/kv/a", "--http1.1", files=files)
     assert re.fullmatch(r"(?s).*--http-listen.* 1\.1 400", told)
 
 
 def test_a_stopping_node_ends_http_watches_on_the_client_port_cleanly(site):
-    site.start_single(*site.ports("n1"))
-    site.machines.serve("n1")
+    site.start_single(*ports(site.node))
+    site.machines.wait_ready()
     with dial(site.node.endpoint) as watch, dial(site.node.endpoint) as silent:
         watch.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert watch.recv(12) == b"HTTP/1.1 200"
@@ -139,7 +124,7 @@ def test_a_stopping_node_ends_http_watches_on_the_client_port_cleanly(site):
         with watch.makefile("rb") as rest:
             assert rest.read().endswith(b"\r\n0\r\n\r\n")
         assert silent.recv(1) == b""
-    assert site.node.ended() == 0
+    assert site.node.exit_status() == 0
 
 
 # -- Client certificates
@@ -168,7 +153,7 @@ def is_refused(endpoint, files):
 )
 def test_client_certificates_are_checked_alike_on_both_ports(site, server, auth, served):
     tls = site.tls[1:] if auth == "none" else site.tls
-    site.start_single(*site.ports("n1"), *tls, "--grpc-server", server, "--client-tls-auth", auth)
+    site.start_single(*ports(site.node), *tls, "--grpc-server", server, "--client-tls-auth", auth)
     clients = {"alice": site.issue("alice"), "stranger": site.issue("stranger", trustme.CA())}
     clients["anonymous"] = site.ca
     with Client(site.node.endpoint, timeout=LIMIT_S, **clients["alice"]) as kv:
@@ -178,14 +163,14 @@ def test_client_certificates_are_checked_alike_on_both_ports(site, server, auth,
             with Client(site.node.endpoint, timeout=LIMIT_S, **files) as kv:
                 assert kv.get("a") is not None
         else:
-            until(partial(is_refused, site.node.endpoint, files), LIMIT_S)
-        told = curl(f"https://{site.http['n1']}/v1/kv/a", files=files)
+            until(partial(is_refused, site.node.endpoint, files))
+        told = curl(f"https://{site.node.http}/v1/kv/a", files=files)
         assert told == "1 1.1 200" if name in served else "alert" in told
     if "anonymous" in served:
-        command = [sys.executable, "-m", "kvraft", "--endpoints", site.node.endpoint]
-        subprocess.run([*command, "--ca", site.ca["ca"], "get", "a"], check=True, timeout=LIMIT_S)
+        options = "--endpoints", site.node.endpoint, "--ca", site.ca["ca"], "--timeout", "60"
+        assert kvraft(*options, "get", "a").exit_code == 0
     else:
-        site.node.says("TLS handshake with 127.0.0.1 failed", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
+        site.node.logged("TLS handshake with 127.0.0.1 failed", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
 
 
 def test_the_peer_port_requires_a_certificate_whatever_the_setting_for_clients(site):
@@ -193,12 +178,12 @@ def test_the_peer_port_requires_a_certificate_whatever_the_setting_for_clients(s
     site.start_single(*site.tls, *peer_tls, "--client-tls-auth", "none")
     context = ssl.create_default_context(cafile=site.ca["ca"])
     with context.wrap_socket(dial(site.node.peer), server_hostname="127.0.0.1"):
-        site.node.says("PEER_DID_NOT_RETURN_A_CERTIFICATE")
+        site.node.logged("PEER_DID_NOT_RETURN_A_CERTIFICATE")
 
 
 @pytest.mark.parametrize("closes_grpc", [False, True])
 def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, closes_grpc):
-    site.start_single(*site.ports("n1"), *site.tls, f"--client-tls-close-expired={closes_grpc}")
+    site.start_single(*ports(site.node), *site.tls, f"--client-tls-close-expired={closes_grpc}")
     with Client(site.node.endpoint, timeout=LIMIT_S, **site.issue("bob")) as kv:
         kv.get("a")  # the bootstrap must not use up the certificate's lifetime
     files = site.issue("alice", not_after=datetime.now(UTC) + timedelta(seconds=8))
@@ -213,7 +198,7 @@ def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, c
             assert response.read().endswith(b"alive\n")  # returns when the node closes
         if closes_grpc:
             with pytest.raises(KvraftError, match=r"(?i)certificate"):
-                until(lambda: kv.get("a", timeout=6.0) is None, LIMIT_S)
+                until(lambda: kv.get("a", timeout=6.0) is None)
         else:
             assert kv.get("a") is not None
 
@@ -223,19 +208,17 @@ def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, c
 
 def test_connections_above_the_limit_are_logged_and_counted(site):
     limited = ["sh", "-c", 'ulimit -n 158 && exec "$@"', "sh", sys.executable, "-m", "kvraft"]
-    flags = ["--single", "--data-dir", site.node.data, "--listen", site.node.endpoint]
-    with site.node.log_file.open("ab") as log:
-        command = [*limited, "serve", *flags, *site.ports("n1")]
-        site.node.process = subprocess.Popen(command, stdout=log, stderr=log)
-    site.node.says("serving metrics")
+    site.node.command = [*limited, "serve"]
+    site.start_single(*ports(site.node))
+    site.node.logged("serving metrics")
     with ExitStack() as stack:
         *_, last = (stack.enter_context(dial(site.node.endpoint)) for _ in range(30))
         assert last.recv(1) == b""
-        assert site.metric('listener_connections{listener="client"}') == 26
-        assert site.metric('connections_refused_total{listener="client"}') == 4
-        assert site.metric('connections_refused_total{listener="http"}') == 0
+        assert site.node.metric('kvraft_listener_connections{listener="client"}') == 26
+        assert site.node.metric('kvraft_connections_refused_total{listener="client"}') == 4
+        assert site.node.metric('kvraft_connections_refused_total{listener="http"}') == 0
     assert site.node.log.count("for clients: the limit of 26 connections is reached") == 1
-    site.machines.serve("n1")
+    site.machines.wait_ready()
 
 
 class Arrival:
@@ -263,28 +246,25 @@ class Arrival:
             return False
 
 
-@pytest.mark.alone  # the node gives the test's side of all handshakes 10 s
 @pytest.mark.parametrize("listener", ["client", "http"])
 def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
     allow_open_files()
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 4 * BURST:
         pytest.skip("the limit on open files is too low")
-    machines, files = list(site.machines.values()), site.issue("alice")
+    machines, files = site.machines, site.issue("alice")
     for machine in machines:
-        machine.start(machines, *site.ports(machine.name), *site.tls)
+        machine.start(*ports(machine), *site.tls)
     with ExitStack() as stack:
         kv = stack.enter_context(
             Client([each.endpoint for each in machines], timeout=LIMIT_S, **files)
         )
         kv.put("a", "1")
         for machine in machines:
-            machine.says("serving metrics")
-        leader = until(lambda: [each for each in site.machines if site.metric("is_leader", each)])[
-            0
-        ]
-        term = site.metric("term", leader)
+            machine.logged("serving metrics")
+        leader, *_ = until(lambda: [each for each in machines if each.metric("kvraft_is_leader")])
+        term = until(lambda: leader.metric("kvraft_term"))
         is_grpc = listener == "client"
-        address = site.machines[leader].endpoint if is_grpc else site.http[leader]
+        address = leader.endpoint if is_grpc else leader.http
         context = context_of(files, "h2" if is_grpc else "http/1.1")
         arrivals = [Arrival(context, PREFACE if is_grpc else PROBE) for _ in range(BURST)]
         selector = stack.enter_context(selectors.DefaultSelector())
@@ -307,7 +287,6 @@ def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
                     answered.add(key.data)
 
         kv.put("a", "2")
-        until(
-            lambda: site.metric(f'listener_connections{{listener="{listener}"}}', leader) >= BURST
-        )
-        assert [site.metric("term", each) for each in site.machines] == [term] * 3
+        connections = f'kvraft_listener_connections{{listener="{listener}"}}'
+        until(lambda: (leader.metric(connections) or 0) >= BURST)
+        assert [until(partial(each.metric, "kvraft_term")) for each in machines] == [term] * 3

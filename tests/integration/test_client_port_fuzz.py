@@ -253,7 +253,6 @@ def meaningless(path: str, chance: random.Random) -> Message:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.slow
 async def test_meaningless_messages_are_refused_with_a_reason(wire: Wire, seed: int) -> None:
     """Whatever a typed client can send gets an answer, or an error with its outcome."""
     chance = random.Random(seed)

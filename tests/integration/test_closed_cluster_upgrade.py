@@ -1,4 +1,4 @@
-"""A cluster of release 0.4.0 with users, credentials and etcd leases is upgraded under load."""
+"""A cluster of a release with users, credentials and etcd leases is upgraded under load."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -7,18 +7,16 @@ from typing import NamedTuple
 import grpc
 import pytest
 import trustme
-from machines import LIMIT_S, Machine, Machines
-from released import environment_of
 from traffic import Traffic
-from waiting import until
+from upgrades import VERSIONS
 
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft_client import Client, PermissionDenied, Unauthenticated
+from tests.harness.cluster import Cluster, Node
+from tests.harness.releases import LAST_RELEASE
+from tests.harness.waiting import LIMIT_S, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-OLD_VERSION = 5
 PASSWORD = "correct horse"
 LEASE_TTL_S = 3_600
 
@@ -54,25 +52,17 @@ EXPECTED = {
 }
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return environment_of(tmp_path_factory.mktemp("released"), "0.4")
-
-
-@pytest.fixture
-def machines(tmp_path, released):
-    """Three machines with release 0.4.0, which have not started yet."""
-    found = Machines(tmp_path, "n1 n2 n3")
-    for machine in found.values():
-        machine.environment = released
-    yield found
-    found.end()
+@pytest.fixture(params=["0.4", LAST_RELEASE])
+def machines(request, tmp_path):
+    """Three machines with the first release that has users, or with the last one."""
+    with Cluster(tmp_path, release=request.param) as cluster:
+        yield cluster
 
 
 class Site:
     """A cluster with TLS, whose clients may present a certificate."""
 
-    def __init__(self, machines: Machines, stack: ExitStack) -> None:
+    def __init__(self, machines: Cluster, stack: ExitStack) -> None:
         self.machines, self._stack = machines, stack
         self._authority, folder = trustme.CA(), machines.folder
         self.ca = self._authority.cert_pem.bytes()
@@ -80,9 +70,9 @@ class Site:
         for part, pem in (self.certificate("node", "127.0.0.1") | {"ca": self.ca}).items():
             (folder / part).write_bytes(pem)
             self._options += [f"--client-tls-{part}", str(folder / part)]
-        for machine in machines.values():
-            machine.start([*machines.values()], *self._options)
-        self.endpoints = ",".join(each.endpoint for each in machines.values())
+        for machine in machines:
+            machine.start(*self._options)
+        self.endpoints = machines.endpoints
         self.admin = self.client(self.endpoints)
         self.credentials: dict[str, dict[str, object]] = {}
 
@@ -94,16 +84,16 @@ class Site:
         client = Client(endpoints, ca=self.ca, timeout=LIMIT_S, **credential)
         return self._stack.enter_context(client)
 
-    def channel(self, machine: Machine) -> grpc.Channel:
+    def channel(self, machine: Node) -> grpc.Channel:
         channel = grpc.secure_channel(machine.endpoint, grpc.ssl_channel_credentials(self.ca))
         return self._stack.enter_context(channel)
 
-    def replace(self, name: str, environment: dict[str, str] | None) -> None:
+    def replace(self, name: str, release: str | None) -> None:
         """Restart a node with other code, and wait until it serves."""
         machine = self.machines[name]
         machine.stop()
-        machine.environment = environment
-        machine.start([*self.machines.values()], *self._options)
+        machine.release = release
+        machine.start(*self._options)
         self.client(machine.endpoint, **self.credentials["token"]).get("app/k")
 
     def versions(self) -> set[int | None]:
@@ -156,7 +146,7 @@ def add_etcd_users(auth: auth_pb2_grpc.AuthStub) -> None:
 
 def close(site: Site) -> None:
     """Create users through both APIs, switch access control on, and log in."""
-    until(lambda: site.versions() == {OLD_VERSION}, LIMIT_S)
+    until(lambda: site.versions() == {VERSIONS[site.machines.release]})
     access, auth = site.admin.access, auth_pb2_grpc.AuthStub(site.channel(site.machines["n1"]))
     add_etcd_users(auth)
     access.set_role("app", "read,write app/")
@@ -184,13 +174,11 @@ def close(site: Site) -> None:
     }
     access.update_user("gone", enabled=False)
     site.admin = site.client(site.endpoints, **credentials["administrator's token"])
-    for machine in site.machines.values():
+    for machine in site.machines:
         access = site.client(machine.endpoint).access
-        until(
-            lambda access=access: all("itself" in it for it in access.status().obstacles), LIMIT_S
-        )
+        until(lambda access=access: all("itself" in it for it in access.status().obstacles))
     site.admin.access.set_mode("on")
-    until(lambda: site.client(site.machines["n1"].endpoint).access.whoami().mode == "on", LIMIT_S)
+    until(lambda: site.client(site.machines["n1"].endpoint).access.whoami().mode == "on")
     login = auth_pb2.AuthenticateRequest(name="patroni", password=PASSWORD)
     credentials["etcd login token"] = {"token": auth.Authenticate(login, LIMIT_S).token}
     ann = site.client(site.endpoints, **credentials["password"])
@@ -198,7 +186,7 @@ def close(site: Site) -> None:
 
 
 class EtcdLease:
-    """A lease with one key, used through etcd's API with the login token that 0.4.0 issued."""
+    """A lease with one key, used through etcd's API with the login token of the release."""
 
     def __init__(self, site: Site, key: bytes) -> None:
         self._site, self._key = site, key
@@ -225,7 +213,7 @@ class EtcdLease:
         return [each.lease for each in found.kvs]
 
 
-def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines, released):
+def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines):
     with ExitStack() as stack:
         site = Site(machines, stack)
         close(site)
@@ -241,14 +229,14 @@ def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines, releas
         site.replace("n2", None)
         site.check_rights("n2")
         lease.renew("n2")
-        site.replace("n1", released)  # a node can go back until the switch
+        site.replace("n1", machines.release)  # a node can go back until the switch
         lease.renew("n1")
         site.replace("n1", None)
-        assert site.versions() == {OLD_VERSION}
+        assert site.versions() == {VERSIONS[site.machines.release]}
         assert site.admin.state_hash().is_equal
 
         site.replace("n3", None)
-        until(lambda: site.versions() == {NEWEST_VERSION}, LIMIT_S)
+        until(lambda: site.versions() == {NEWEST_VERSION})
         site.check_rights("n3")
         lease.renew("n3")
         assert (site.admin.access.users(), site.admin.access.roles()) == directory
@@ -258,15 +246,15 @@ def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines, releas
 
 
 def test_a_voter_that_is_restarted_alone_with_the_new_code_serves_serializable_reads(machines):
-    machines.begin()
+    machines.start()
     alone = machines["n1"]
     with alone.client() as kv:
         kv.put("k", "old")
         kv.get("k")
-    for machine in machines.values():  # a clean stop saves the commit index
+    for machine in machines:  # a clean stop saves the commit index
         machine.stop()
-    alone.environment = None
-    alone.start([*machines.values()])
+    alone.release = None
+    alone.start()
 
     with alone.client() as kv:
         assert kv.get("k", consistency="serializable").value == b"old"

@@ -15,19 +15,16 @@ from pathlib import Path
 import pytest
 from closable import wait_until_closable
 from command_line import kvraft
+from dev_clusters import start
 from guide import Page, Shell, addresses_of
-from machines import Machines
-from processes import start
-from waiting import until
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port, free_ports
+from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from kvraft_client.testing import LocalCluster
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import LIMIT_S, until
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = Page("security.md")
@@ -56,7 +53,7 @@ RANDOM, INSTALL_TOKEN, RECOVER = PAGE.take("Recovery")
 (RECOVERY_SETTING,) = PAGE.take("Recovery", ["toml"])
 WITH_CERTIFICATE = re.search(r"add `(--cert .*?)`", PAGE.text)[1]
 CA, WITHOUT_TLS = re.search(r"replace `(--ca .*?)` with `(.*?)`", PAGE.text).groups()
-TIMEOUT_S = 60.0
+NAMES = "n1", "n2", "n3"
 
 
 class Traffic:
@@ -83,7 +80,7 @@ class Traffic:
                 assert not each.done(), each.exception()
             return all(self.rounds[name] >= wanted[name] for name in wanted)
 
-        until(is_done, TIMEOUT_S)
+        until(is_done)
 
 
 @contextmanager
@@ -93,14 +90,14 @@ def traffic_of(kv, name):
 
     def write(number):  # the session makes each increment count once, and the watch sees each
         assert int(kv.update(counter, "value += 1").entry.value) == number + 1
-        assert int(watch.next(timeout=TIMEOUT_S).entry.value) == number + 1
+        assert int(watch.next(timeout=LIMIT_S).entry.value) == number + 1
 
     def contend(number):
-        with kv.lock("app/shared", ttl=TIMEOUT_S) as lock:
+        with kv.lock("app/shared", ttl=LIMIT_S) as lock:
             kv.put(f"app/{name}/locked", str(number), fence=[lock, held])
 
     def lease(_number):
-        with kv.lease(ttl=TIMEOUT_S) as short:
+        with kv.lease(ttl=LIMIT_S) as short:
             kv.put(f"app/{name}/short", "", lease=short)
         kv.leases.keep_alive(kept.id)
         assert kv.get(f"app/{name}/kept").lease_id == kept.id
@@ -108,8 +105,8 @@ def traffic_of(kv, name):
     with ExitStack() as stack:
         kv.put(counter, "0")
         watch = stack.enter_context(kv.watch(counter))
-        held = stack.enter_context(kv.lock(f"app/{name}", ttl=TIMEOUT_S))
-        kept = stack.enter_context(kv.lease(ttl=TIMEOUT_S))
+        held = stack.enter_context(kv.lock(f"app/{name}", ttl=LIMIT_S))
+        kept = stack.enter_context(kv.lease(ttl=LIMIT_S))
         kv.put(f"app/{name}/kept", "", lease=kept)
         pool = stack.enter_context(ThreadPoolExecutor(3))
         stack.callback(traffic.stop.set)
@@ -126,7 +123,7 @@ def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
     with ExitStack() as stack:
 
         def client(endpoints=cluster.endpoints, **options):
-            return stack.enter_context(Client(endpoints, timeout=TIMEOUT_S, **options))
+            return stack.enter_context(Client(endpoints, timeout=LIMIT_S, **options))
 
         setup = client().access
         setup.set_role("app", "read,write,lock app/")
@@ -158,15 +155,8 @@ def test_every_block_of_the_security_page_has_a_test():
     assert PAGE.untested() == []
 
 
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
-
-
 def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tmp_path):
-    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines.values()))
+    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines))
     shell.places["-o kvraft"] = f"-o {os.getuid()}"
     restart, caught_up = RESTART.splitlines()
     assert restart == "systemctl restart kvraft"
@@ -176,16 +166,17 @@ def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tm
         return shell.here(text.replace("/etc/kvraft", str(tmp_path / name / "etc")))
 
     def restart_all(settings):
-        for name, machine in machines.items():
+        for machine in machines:
+            name = machine.name
             (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
             machine.stop()
-            machine.start(list(machines.values()), "--config", str(file))
+            machine.start("--config", str(file))
             shell.run(on(name, caught_up))
 
-    machines.begin()
+    machines.start()
     shell.run(ENDPOINTS, "kvraft put any-key 1")
     shell.issue_certificates()
-    shell.run(*(on(name, INSTALL) for name in machines))
+    shell.run(*(on(name, INSTALL) for name in NAMES))
     restart_all(PEER_TLS)
     shell.run(TRUST)
     restart_all(PEER_TLS.replace("peer_tls_optional = true\n", CLIENT_TLS))
@@ -210,7 +201,7 @@ class LocalShell(Shell):
 
     def client(self, token, endpoints=None):
         endpoints = endpoints or self.cluster.endpoints
-        return Client(endpoints, token_file=self.folder / token, timeout=TIMEOUT_S)
+        return Client(endpoints, token_file=self.folder / token, timeout=LIMIT_S)
 
 
 def assert_closed(shell, cluster):
@@ -225,7 +216,8 @@ def assert_closed(shell, cluster):
         kv.get("item/1")
 
 
-def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
+def test_the_security_page_then_a_restart_and_a_restore(dev_cluster, tmp_path):
+    start(cluster := dev_cluster)
     wait_until_closable(cluster.endpoints)
     shell = LocalShell(cluster, tmp_path)
     shell.run(ADMINISTRATOR, USERS, TOKEN, ON, NODES, QUOTAS, INTEGRATIONS, BACKUPS)
@@ -247,7 +239,7 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
     other = shell.client("recovery.token", cluster.nodes[1].endpoint)
     with other, pytest.raises(Unauthenticated):
         other.get("item/1")
-    until(lambda: "uses the recovery token" in cluster.nodes[0].log.read_text(), TIMEOUT_S)
+    until(lambda: "uses the recovery token" in cluster.nodes[0].log.read_text())
 
     shell.run("kvraft --token-file new.token snapshot save backup")
     local_cluster.stop(list(cluster.nodes))
@@ -271,11 +263,11 @@ def test_the_security_page_then_a_restart_and_a_restore(cluster, tmp_path):
 
 def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines, tmp_path):
     random, install, bootstrap, close, patroni, kubernetes = NEVER_OPEN
-    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines.values()))
+    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines))
     shell.places["-o kvraft"] = f"-o {os.getuid()}"
-    for (name, machine), port in zip(machines.items(), free_ports(3), strict=True):
-        host = f"10.0.0.{name[1]}"
-        shell.places |= {f"{host}:4380": machine.peer, f"{host}:4381": f"127.0.0.1:{port}"}
+    for number, machine in enumerate(machines, 1):
+        host = f"10.0.0.{number}"
+        shell.places |= {f"{host}:4380": machine.peer, f"{host}:4381": machine.http}
 
     def on(name, text):
         own, table, peers = text.partition("[peers]")
@@ -284,7 +276,8 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
 
     def restart(name, settings, *options):
         (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
-        machines[name].stop()
+        if machines[name].is_running:
+            machines[name].stop()
         machines[name].serve("--config", str(file), *options)
 
     def without_token(text):
@@ -296,7 +289,7 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
 
     shell.issue_certificates()
     shell.run(random)
-    for name in machines:
+    for name in NAMES:
         adapted = str if name == "n1" else without_token
         shell.run(on(name, adapted(install)))
         restart(name, adapted(NEVER_OPEN_SETTINGS))
@@ -305,9 +298,9 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
     assert "rejoining" in until(lambda: (it := shell.execute("kvraft status"))[0] == 0 and it[1])
     # The client retries NO_QUORUM until its timeout, which must outlast a slow TLS handshake.
     attempts = (f"kvraft user add a --timeout {seconds}" for seconds in itertools.count(1))
-    until(lambda: "needs `kvraft bootstrap`" in shell.execute(next(attempts))[1], TIMEOUT_S)
-    until(lambda: shell.execute(begin)[0] == 0, TIMEOUT_S)
-    until(lambda: has_no_obstacle("kvraft access status"), TIMEOUT_S)
+    until(lambda: "needs `kvraft bootstrap`" in shell.execute(next(attempts))[1])
+    until(lambda: shell.execute(begin)[0] == 0)
+    until(lambda: has_no_obstacle("kvraft access status"))
     switch = "$ kvraft access on"
     shell.run(close.replace(switch, f"$ kvraft snapshot save open.backup\n{switch}"))
 
@@ -332,36 +325,36 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
     certificate = WITH_CERTIFICATE.replace("alice", "kube-apiserver")  # not an administrator
     shell.run("rm new.token", RECOVER.replace(CA, f"{CA} {certificate}"))
 
-    for machine in machines.values():
+    for machine in machines:
         machine.stop()
         shutil.rmtree(machine.data)
-    for name in machines:
+    for name in NAMES:
         settings = (RECOVERY_SETTING if name == "n1" else "") + without_token(NEVER_OPEN_SETTINGS)
         restart(name, settings, "--restore", str(tmp_path / "open.backup"))
     *exports, check = TO_RESTORED.splitlines()
     shell.run(*exports)
-    until(lambda: has_no_obstacle(check), TIMEOUT_S)
+    until(lambda: has_no_obstacle(check))
     assert "only its recovery token" in shell.execute("kvraft --token-file alice.token get a")[1]
     shell.run(CLOSE_RESTORED)
     restart("n1", without_token(NEVER_OPEN_SETTINGS))
     _, is_restored = Page("recovery.md").take("Restoring a backup")
-    for name in machines:
+    for name in NAMES:
         assert shell.execute(on(name, is_restored).strip())[0] == 2
     assert shell.execute("kvraft --token-file recovery.token status")[0] == 1
 
 
 def test_a_follower_names_the_member_that_has_missed_the_switch(cluster):
     wait_until_closable(cluster.endpoints)
-    with Client(cluster.endpoints, timeout=TIMEOUT_S) as kv:
+    with cluster.client() as kv:
         kv.access.add_user("root", roles="admin")
         token = kv.access.create_token("root").secret
-        leader = until(lambda: kv.status()[0].leader, TIMEOUT_S)
+        leader = until(lambda: kv.status()[0].leader)
     asked, absent = (each for each in cluster.nodes if each.name != leader)
-    local_cluster.stop([absent])
+    absent.stop()
 
-    with Client(asked.endpoint, token=token, timeout=TIMEOUT_S) as kv:
+    with Client(asked.endpoint, token=token, timeout=LIMIT_S) as kv:
         assert absent.name in kv.access.set_mode("on")
-        until(lambda: kv.access.status().pending_members == (absent.name,), TIMEOUT_S)
+        until(lambda: kv.access.status().pending_members == (absent.name,))
 
 
 def assert_the_rollout_script_sees_all_voters(cluster, token):
@@ -374,7 +367,7 @@ def assert_the_rollout_script_sees_all_voters(cluster, token):
         done = subprocess.run(command, env=pod, stdout=subprocess.PIPE, check=False)
         return (done.returncode, done.stdout) == (0, b"")
 
-    until(sees_all, TIMEOUT_S)
+    until(sees_all)
 
 
 def test_the_cluster_of_the_pytest_plugin_can_be_closed(tmp_path):
@@ -384,6 +377,6 @@ def test_the_cluster_of_the_pytest_plugin_can_be_closed(tmp_path):
         cluster.kill("leader")
         cluster.heal()
 
-        assert cluster.client(timeout=TIMEOUT_S).access.whoami().user == "admin"
+        assert cluster.client(timeout=LIMIT_S).access.whoami().user == "admin"
         with pytest.raises(Unauthenticated):
-            cluster.client(token="", timeout=TIMEOUT_S).get("a")
+            cluster.client(token="", timeout=LIMIT_S).get("a")

@@ -6,14 +6,12 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from machines import LIMIT_S, Machines
-from released import environment_of
-from waiting import until
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.policy import discovery
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of
+from tests.harness.waiting import LIMIT_S, eventually, until
 
 POLLING_CLIENT = """
 import sys
@@ -26,37 +24,29 @@ with Client(sys.argv[1], discover=True, timeout=30) as kv:
 """
 
 
-@pytest.fixture(params=["n1", "n1 n2 n3"])
+@pytest.fixture(params=[1, 3], ids=["n1", "n1 n2 n3"])
 def machines(request, tmp_path):
-    found = Machines(tmp_path, request.param)
-    try:
-        if len(found) == 1:
-            found["n1"].serve("--single")
-            found.serve()
-            found["n1"].stop()
-            found["n1"].serve("--single", "--rejoin", "true")
-            found.serve()
-        else:
-            found.begin()
-        yield found
-    finally:
-        found.end()
+    with Cluster(tmp_path, request.param) as cluster:
+        if len(cluster.start()) == 1:  # a single node can grow only with `rejoin`
+            cluster["n1"].stop()
+            cluster.start("--rejoin")
+        yield cluster
 
 
 def replace_all(machines):
     """Add three nodes that are already running, and remove the old ones as soon as possible."""
-    old = list(machines.values())
-    new = [machines.add(name, name) for name in ("m1", "m2", "m3")]
+    old = machines.nodes
+    new = [machines.add(name) for name in ("m1", "m2", "m3")]
     for each in new:
         each.join(old[0])
     for each in new:
-        each.says("serving clients")
-    with Client([each.endpoint for each in machines.values()], timeout=LIMIT_S) as kv:
+        each.logged("serving clients")
+    with machines.client() as kv:
         kv.add_members({each.name: each.peer for each in new})
-        until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
+        until(lambda: not any(each.is_learner for each in kv.members()))
         for each in old:
             kv.remove_member(each.name)
-    assert [each.ended() for each in old] == [4] * len(old)
+    assert [each.exit_status() for each in old] == [4] * len(old)
 
 
 def test_clients_do_not_depend_on_polling(machines, monkeypatch):
@@ -74,7 +64,7 @@ def test_clients_do_not_depend_on_polling(machines, monkeypatch):
             async with AsyncClient(endpoint, discover=True, timeout=LIMIT_S) as blocked:
                 await blocked.get("k")
                 streams = blocked._caller._discovery._watches._streams
-                await asyncio.to_thread(until, lambda: len(streams) == len(machines))
+                await eventually(lambda: len(streams) == len(machines))
                 await blocked.status()
                 replace_all(machines)
                 return await blocked.put("k", "2")
@@ -88,7 +78,7 @@ def test_clients_do_not_depend_on_polling(machines, monkeypatch):
 def test_a_removed_node_waits_for_the_poll_of_an_older_client(machines, tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", POLLING_CLIENT, machines["n1"].endpoint],
-        env=environment_of(tmp_path, "0.3"),
+        env=environment_of("0.3"),
         cwd=tmp_path,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -1,5 +1,6 @@
 """Lost, damaged and exchanged disks."""
 
+import os
 import re
 import shlex
 import shutil
@@ -7,56 +8,51 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from processes import kill, serve, start
-from waiting import until
+from dev_clusters import kill, start
 
 from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
-from kvraft.cli.admin.readiness import wait_until_ready
+from kvraft.cli.admin.local_cluster import ClusterError
 from kvraft.storage.segment import FORMAT, MARK
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import until
 
 LEAP = 1 << 32
 
 
-def write(cluster: LocalCluster, count: int, mark: str = "k") -> None:
+def write(cluster: Cluster, count: int, mark: str = "k") -> None:
     with Client(cluster.endpoints, timeout=10.0) as client:
         for number in range(count):
             client.put(f"{mark}/{number}", f"value {number}".encode())
 
 
-def read(cluster: LocalCluster, mark: str = "k") -> dict[str, bytes]:
+def read(cluster: Cluster, mark: str = "k") -> dict[str, bytes]:
     with Client(cluster.endpoints, timeout=10.0) as client:
         return {entry.key.decode(): entry.value for entry in client.list(f"{mark}/")}
 
 
-def ended(process, limit_s: float = 60.0) -> tuple[int, str]:
-    _, log = process.communicate(timeout=limit_s)
-    return process.returncode, log
+def refused(node: Node, *options: str) -> str:
+    """Start a node that must exit with status 1, and return the log of this attempt."""
+    before = node.log
+    node.start(*options)
+    assert node.exit_status() == 1
+    return node.log.removeprefix(before)
 
 
-def test_a_wiped_disk_without_rejoin_is_refused_by_name(cluster: LocalCluster) -> None:
+def test_a_wiped_disk_without_rejoin_is_refused_by_name(cluster: Cluster) -> None:
     write(cluster, 20)
     victim = cluster.nodes[2]
-    kill([victim])
-    shutil.rmtree(victim.directory / "data")
-    process = serve(cluster, victim)
-    try:
-        assert process.stderr is not None
-        lines = iter(process.stderr.readline, "")
-        line = next(line for line in lines if "different disk" in line)
-        assert re.search("n3.*different disk.*--rejoin", line)
-        with Client(victim.endpoint, timeout=30.0) as client:
-            assert client.status()[0].role != "leader"
-    finally:
-        process.kill()
-        process.communicate()
+    victim.kill()
+    shutil.rmtree(victim.data)
+    victim.start()
+    assert re.search("n3.*different disk.*--rejoin", victim.logged("different disk"))
+    assert not victim.is_leader()
+    victim.kill()
     assert len(read(cluster)) == 20
 
 
-def test_a_cluster_starts_without_its_wiped_node_and_explains_how_it_rejoins(cluster) -> None:
+def test_a_cluster_starts_without_its_wiped_node_and_explains_how_it_rejoins(dev_cluster):
+    start(cluster := dev_cluster)
     write(cluster, 20)
     local_cluster.stop(list(cluster.nodes))
     victim, *others = cluster.nodes
@@ -72,7 +68,8 @@ def test_a_cluster_starts_without_its_wiped_node_and_explains_how_it_rejoins(clu
     assert len(read(cluster)) == 20, "it carries the majority now"
 
 
-def test_rejoining_a_majority_of_the_nodes_is_refused(cluster) -> None:
+def test_rejoining_a_majority_of_the_nodes_is_refused(dev_cluster):
+    start(cluster := dev_cluster)
     for names, why in (
         (["n1"], "n1 is running"),
         (["n9"], "one of n1, n2, n3"),
@@ -85,40 +82,29 @@ def test_rejoining_a_majority_of_the_nodes_is_refused(cluster) -> None:
     assert all(node.data.exists() for node in cluster.nodes)
 
 
-def test_a_node_that_was_absent_at_the_start_joins_without_a_flag(
-    idle_cluster: LocalCluster,
-) -> None:
+def test_a_node_that_was_absent_at_the_start_joins_without_a_flag(machines: Cluster) -> None:
     """It has never voted, so it needs no flag."""
-    late = idle_cluster.nodes[2]
-    two = [serve(idle_cluster, node) for node in idle_cluster.nodes[:2]]
-    try:
-        begin = "begin", "--without", late.name, "--endpoints", idle_cluster.nodes[0].endpoint
-        until(lambda: kvraft(*begin).exit_code == 0, 60.0)
-        write(idle_cluster, 20)
-        start_late = serve(idle_cluster, late)
-        try:
-            with Client(late.endpoint, timeout=10.0) as client:
-                client.put("k/late", b"through the late one")
-                until(lambda: client.status()[0].role in ("follower", "leader"), 60.0)
-            two[1].kill()
-            assert len(read(idle_cluster)) == 21, "it carries the majority now"
-        finally:
-            start_late.kill()
-            start_late.communicate()
-    finally:
-        for process in two:
-            process.kill()
-            process.communicate()
+    first, second, late = machines
+    first.start()
+    second.start()
+    begin = "begin", "--without", late.name, "--endpoints", first.endpoint
+    until(lambda: kvraft(*begin).exit_code == 0)
+    write(machines, 20)
+    late.start()
+    with late.client() as client:
+        client.put("k/late", b"through the late one")
+    until(lambda: late.status().role in ("follower", "leader"))
+    second.kill()
+    assert len(read(machines)) == 21, "it carries the majority now"
 
 
 def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(
-    cluster: LocalCluster, tmp_path: Path
+    cluster: Cluster, tmp_path: Path
 ) -> None:
     with Client(cluster.endpoints, timeout=20.0) as client:
         for number in range(24):  # more than the log keeps for slow followers
             client.put(f"k/{number}", bytes(900_000))
-        leads = until(lambda: [it.name for it in client.status() if it.role == "leader"], 60.0)[0]
-    leader = next(node for node in cluster.nodes if node.name == leads)
+    leader = cluster.leader()
     saved = kvraft("snapshot", "save", str(tmp_path / "backup"), "--endpoints", leader.endpoint)
     assert saved.exit_code == 0, saved.stderr
     (snapshot,) = leader.data.glob("snapshots/*.snapshot")
@@ -126,35 +112,36 @@ def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(
         file.seek(snapshot.stat().st_size // 2)
         file.write(b"rot")
     victim = next(node for node in cluster.nodes if node is not leader)
-    kill([victim])
+    victim.kill()
 
-    local_cluster.start(cluster, rejoin=[victim.name])
+    victim.wipe()
+    victim.start()
 
     with Client(victim.endpoint, timeout=60.0) as client:
-        until(lambda: client.status()[0].role in ("follower", "leader"), 60.0)
-        until(lambda: sum(1 for _ in client.list("k/")) == 24, 60.0)
+        until(lambda: client.status()[0].role in ("follower", "leader"))
+        until(lambda: sum(1 for _ in client.list("k/")) == 24)
     # After an election, another node sends its snapshot, and only the scrubber finds the damage.
-    until(lambda: f"{snapshot} is damaged" in leader.log.read_text(), 120.0)
-    assert leader.pid() is not None
+    until(lambda: f"{snapshot} is damaged" in leader.log, 120.0)
+    assert leader.is_running
 
 
-def test_a_lost_disk_rejoins_and_then_carries_the_cluster(cluster: LocalCluster) -> None:
+def test_a_lost_disk_rejoins_and_then_carries_the_cluster(cluster: Cluster) -> None:
     """No acknowledged write is lost when the other nodes then fail in turn."""
     write(cluster, 50)
     victim = cluster.nodes[0]
-    kill([victim])
-    shutil.rmtree(victim.directory / "data")
+    victim.kill()
+    shutil.rmtree(victim.data)
     write(cluster, 10, mark="during")
-    start(cluster, "--rejoin")
+    cluster.start("--rejoin")
     for other in cluster.nodes[1:]:
-        kill([other])
+        other.kill()
         write(cluster, 5, mark=other.name)
         assert len(read(cluster)) == 50
         assert len(read(cluster, "during")) == 10
-        start(cluster)
+        cluster.start()
 
 
-def test_all_disks_lost_and_restored_from_a_backup(cluster: LocalCluster, tmp_path) -> None:
+def test_all_disks_lost_and_restored_from_a_backup(cluster: Cluster, tmp_path) -> None:
     write(cluster, 100)
     backup = tmp_path / "backup.kvraft"
     with Client(cluster.endpoints, timeout=20.0) as client:
@@ -162,10 +149,10 @@ def test_all_disks_lost_and_restored_from_a_backup(cluster: LocalCluster, tmp_pa
         client.snapshot(backup)
         client.put("k/7", b"after the backup")
         old_cluster = client.status()[0].cluster_id
-    kill(cluster.nodes)
+    cluster.kill()
     for node in cluster.nodes:
-        shutil.rmtree(node.directory)
-    start(cluster, "--restore", str(backup))
+        shutil.rmtree(node.data)
+    cluster.start("--restore", str(backup))
 
     assert read(cluster) == {f"k/{number}": f"value {number}".encode() for number in range(100)}
     with Client(cluster.endpoints, timeout=10.0) as client:
@@ -176,9 +163,7 @@ def test_all_disks_lost_and_restored_from_a_backup(cluster: LocalCluster, tmp_pa
         assert client.status()[0].cluster_id != old_cluster
 
 
-def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(
-    cluster: LocalCluster, tmp_path
-) -> None:
+def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(cluster: Cluster, tmp_path) -> None:
     """Its newest snapshot and the log after it, although parts of that may not be committed."""
     left, backup = cluster.nodes[1], tmp_path / "left.kvraft"
     words = ["snapshot", "save", "--data-dir", str(left.data), str(backup)]
@@ -188,15 +173,15 @@ def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(
     write(cluster, 20, mark="behind")
     with Client(cluster.endpoints, timeout=20.0) as client:
         until(lambda: len({node.durable_index for node in client.status(timeout=20.0)}) == 1, 20.0)
-    refused = kvraft(*words)
-    assert (refused.exit_code, "is running" in refused.stderr) == (1, True)
+    early = kvraft(*words)
+    assert (early.exit_code, "is running" in early.stderr) == (1, True)
 
-    kill(cluster.nodes)
+    cluster.kill()
     saved = kvraft(*words)
     assert (saved.exit_code, "never acknowledged" in saved.stderr) == (0, True)
     for node in cluster.nodes:
-        shutil.rmtree(node.directory)
-    start(cluster, "--restore", str(backup))
+        shutil.rmtree(node.data)
+    cluster.start("--restore", str(backup))
     assert len(read(cluster)) == len(read(cluster, "behind")) == 20
 
 
@@ -205,40 +190,43 @@ def test_restore_requires_an_empty_directory_and_an_undamaged_file(cluster, tmp_
     with Client(cluster.endpoints, timeout=20.0) as client:
         client.snapshot(backup)
     node = cluster.nodes[0]
-    kill([node])
+    node.kill()
 
-    status, log = ended(serve(cluster, node, "--restore", str(backup)))
-    assert (status, "--restore needs an empty directory" in log) == (1, True)
+    log = refused(node, "--restore", str(backup))
+    assert "--restore needs an empty directory" in log
     assert "start without --restore" in log  # it may stand there still from the day of the restore
 
     backup.write_bytes(backup.read_bytes()[:-10])
-    empty = tmp_path / "empty"
-    status, log = ended(serve(cluster, node, "--restore", str(backup), data_dir=empty))
-    assert status == 1
+    node.data = tmp_path / "empty"
+    log = refused(node, "--restore", str(backup))
     assert "damaged" in log
 
 
-def test_a_damaged_log_stops_the_node_with_file_offset_and_advice(cluster) -> None:
+def test_a_damaged_log_stops_the_node_with_file_offset_and_advice(dev_cluster):
+    start(cluster := dev_cluster)
     write(cluster, 50)
     node = cluster.nodes[1]
     segment = min((node.directory / "data/wal").iterdir())
     # The node may lag, and damage in its last batch counts as a torn write until a mark follows.
     marked = re.compile(b"value 49.*" + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
-    until(lambda: marked.search(segment.read_bytes()), 60.0)
+    until(lambda: marked.search(segment.read_bytes()))
     kill([node])
     content = bytearray(segment.read_bytes())
     content[len(content) // 2] ^= 0x40
     segment.write_bytes(content)
-    status, log = ended(serve(cluster, node))
+    local_cluster.start(cluster)
+    _, status = os.waitpid(int((node.directory / "pid").read_text()), 0)
+    log = node.last_log_line()
 
-    assert status == 1
+    assert os.waitstatus_to_exitcode(status) == 1
     assert re.search(rf"{segment.name} is damaged at offset \d+.*--rejoin", log)
     assert len(read(cluster)) == 50
-    wait_until_ready(cluster, local_cluster.start(cluster, rejoin=[node.name]))
+    start(cluster, rejoin=[node.name])
     assert (node.directory / "data.old-1/wal" / segment.name).exists(), "kept for inspection"
 
 
-def test_a_cluster_starts_without_its_damaged_node_and_explains_how_it_rejoins(cluster) -> None:
+def test_a_cluster_starts_without_its_damaged_node_and_explains_how_it_rejoins(dev_cluster):
+    start(cluster := dev_cluster)
     local_cluster.stop(list(cluster.nodes))
     shutil.rmtree(cluster.nodes[1].data / "wal")
 
@@ -249,11 +237,10 @@ def test_a_cluster_starts_without_its_damaged_node_and_explains_how_it_rejoins(c
 def test_a_member_without_its_log_does_not_start(cluster) -> None:
     """It has lost its votes and acknowledgements."""
     node = cluster.nodes[1]
-    kill([node])
-    shutil.rmtree(node.directory / "data/wal")
-    status, log = ended(serve(cluster, node))
+    node.kill()
+    shutil.rmtree(node.data / "wal")
+    log = refused(node)
 
-    assert status == 1
     assert re.search("the log is missing, but the node is a cluster member.*--rejoin", log)
 
 
@@ -267,38 +254,34 @@ def test_a_member_without_its_log_does_not_start(cluster) -> None:
 )
 def test_a_node_that_may_not_start_explains_why(cluster, change, message) -> None:
     node = cluster.nodes[0]
-    kill([node])
-    status, log = ended(serve(cluster, node, *change))
+    node.kill()
+    log = refused(node, *change)
 
-    assert status == 1
     assert message in log
     assert "Traceback" not in log
 
 
 def test_a_directory_is_used_by_one_process_at_a_time(cluster) -> None:
-    status, log = ended(serve(cluster, cluster.nodes[0]))
+    second = cluster.add("second", "n1")
+    second.data = cluster["n1"].data
+    log = refused(second)
 
-    assert status == 1
     assert re.search("in use|locked|another process", log)
 
 
 def test_a_node_of_another_cluster_is_refused(cluster, tmp_path) -> None:
     """An old directory under a member's name is refused, and does not count."""
     third = cluster.nodes[2]
-    kill(cluster.nodes)
+    cluster.kill()
     old = tmp_path / "old"
-    shutil.copytree(third.directory / "data", old)
+    shutil.copytree(third.data, old)
     for node in cluster.nodes:
-        shutil.rmtree(node.directory / "data")
-    start(cluster)
+        shutil.rmtree(node.data)
+    cluster.start()
     write(cluster, 5)
-    kill([third])
-    process = serve(cluster, third, data_dir=old)
-    try:
-        assert process.stderr is not None
-        lines = iter(process.stderr.readline, "")
-        assert next(line for line in lines if re.search("refused.*cluster", line))
-        write(cluster, 5)
-    finally:
-        process.kill()
-        process.communicate()
+    third.kill()
+    third.data = old
+    third.log_file.write_text("")
+    third.start()
+    until(lambda: re.search("refused.*cluster", third.log))
+    write(cluster, 5)

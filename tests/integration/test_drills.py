@@ -11,7 +11,6 @@ from io import StringIO
 from pathlib import Path
 
 import pytest
-from own_time import own_time
 
 from kvraft_chaos.cluster import ChaosCluster
 from kvraft_chaos.drills import (
@@ -29,8 +28,7 @@ from kvraft_chaos.drills.output import Output
 from kvraft_chaos.drills.run import DRILLS, run
 from kvraft_chaos.proxies import embedded_server
 from kvraft_client import OutcomeUnknown, Unavailable
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import own_time
 
 KVRAFT = (sys.executable, "-m", "kvraft", "drill")
 PAGE = Path(__file__).resolve().parents[2] / "docs/drills.md"

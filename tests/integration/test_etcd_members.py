@@ -7,21 +7,10 @@ from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
 
-import pytest
 from certificate_files import certificates
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft_chaos.machine import free_ports
-
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
+from tests.harness.waiting import LIMIT_S, until
 
 
 def http_option():
@@ -44,7 +33,7 @@ def call(address, path, tls=None, **fields):
     def answered():
         return [it for it in post(address, path, tls, **fields) if it.get("code") != 14]
 
-    return until(answered, LIMIT_S)[0]
+    return until(answered)[0]
 
 
 def members(address, tls=None):
@@ -56,32 +45,32 @@ def client_urls(address, tls=None):
 
 
 def test_members_that_are_down_are_listed_with_their_urls_after_a_restart(machines, tmp_path):
-    n1, n2, n3 = everyone = machines.of("n1 n2 n3")
+    n1, n2, n3 = machines.of("n1 n2 n3")
     files, own, separate = certificates(tmp_path), http_option(), http_option()
     tls = [f"--client-tls-{part}={path}" for part, path in files.items()]
-    n1.start(everyone, *own)
-    n2.start(everyone, *separate, "--grpc-server", "grpcio")
-    n3.start(everyone, *http_option(), *tls, "--client-tls-auth", "none")
+    n1.start(*own)
+    n2.start(*separate, "--grpc-server", "grpcio")
+    n3.start(*http_option(), *tls, "--client-tls-auth", "none")
     expected = {
         "n1": [f"http://{n1.endpoint}"],
         "n2": [f"http://{separate[1]}"],
         "n3": [f"https://{n3.endpoint}"],
     }
-    until(lambda: client_urls(n1.endpoint) == expected, LIMIT_S)
+    until(lambda: client_urls(n1.endpoint) == expected)
     before, trust = members(n1.endpoint), ssl.create_default_context(cafile=files["ca"])
-    until(lambda: members(separate[1]) == members(n3.endpoint, trust) == before, LIMIT_S)
+    until(lambda: members(separate[1]) == members(n3.endpoint, trust) == before)
     assert before["n2"]["peerURLs"] == [f"http://{n2.peer}"]
 
     stored = n1.data / "snapshots/client_urls"
-    until(lambda: stored.exists() and stored.read_bytes().count(b"://") == 4, LIMIT_S)
+    until(lambda: stored.exists() and stored.read_bytes().count(b"://") == 4)
     n1.stop()
-    machines.end()
-    n1.start(everyone, *own)
+    machines.kill()
+    n1.start(*own)
     assert members(n1.endpoint) == before
 
     n1.kill()
     stored.write_bytes(b"damaged")
-    n1.start(everyone, *own)
+    n1.start(*own)
     assert client_urls(n1.endpoint) == {**expected, "n2": None, "n3": None}
 
 
@@ -89,21 +78,21 @@ def test_a_member_is_added_promoted_made_leader_and_removed(machines, tmp_path):
     tls = [f"--peer-tls-{part}={path}" for part, path in certificates(tmp_path).items()]
     everyone = machines.of("n1 n2 n3")
     for each in everyone:
-        each.start(everyone, *http_option(), *tls, "--rejoin", "false")
-    machines.serve()
+        each.start(*http_option(), *tls, "--rejoin", "false")
+    machines.wait_ready()
     n1, n2, _ = everyone
-    n4 = machines.add("n4", "n4")
+    n4 = machines.add("n4")
     new = {"peerURLs": [f"https://{n4.peer}"]}
     call(n1.endpoint, "kv/put", key="YQ==", value="MQ==")
     assert "kvraft member add" in call(n1.endpoint, "cluster/member/add", **new)["message"]
 
     n4.join(n2, *http_option(), *tls)
-    n4.says("serving clients")
-    added = until(lambda: call(n1.endpoint, "cluster/member/add", **new).get("member"), LIMIT_S)
+    n4.logged("serving clients")
+    added = until(lambda: call(n1.endpoint, "cluster/member/add", **new).get("member"))
     assert (added["name"], added["peerURLs"]) == ("n4", new["peerURLs"])
-    until(lambda: "members" in call(n1.endpoint, "cluster/member/promote", ID=added["ID"]), LIMIT_S)
-    machines.serve()  # a hash describes the node's own state, which may lag
-    hashes = [call(each.endpoint, "maintenance/hashkv", revision=2) for each in machines.values()]
+    until(lambda: "members" in call(n1.endpoint, "cluster/member/promote", ID=added["ID"]))
+    machines.wait_ready()  # a hash describes the node's own state, which may lag
+    hashes = [call(each.endpoint, "maintenance/hashkv", revision=2) for each in machines]
     assert len({each["hash"] for each in hashes}) == 1
     assert hashes[-1]["header"]["member_id"] == added["ID"]
 
@@ -112,10 +101,10 @@ def test_a_member_is_added_promoted_made_leader_and_removed(machines, tmp_path):
             post(each.endpoint, "maintenance/transfer-leadership", targetID=added["ID"])
         return call(n1.endpoint, "maintenance/status").get("leader") == added["ID"]
 
-    until(leads, LIMIT_S)
+    until(leads)
     remove = partial(call, n4.endpoint, "cluster/member/remove", ID=added["ID"])
-    assert len(until(lambda: remove().get("members"), LIMIT_S)) == 3
-    assert n4.ended() == 4
+    assert len(until(lambda: remove().get("members"))) == 3
+    assert n4.exit_status() == 4
 
 
 def test_a_snapshot_is_restored(machines, tmp_path):

@@ -7,8 +7,6 @@ import time
 import grpc.aio
 import pytest
 from etcd_calls import failure
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft.api.execution.gateway import FRESH_STATE_WAIT_S
 from kvraft.etcd import (
@@ -21,26 +19,23 @@ from kvraft.etcd import (
     watch_pb2,
     watch_pb2_grpc,
 )
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import LIMIT_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(180)]
 
 HAS_LEADER = (("hasleader", "true"),)
 
 
 @pytest.fixture
 def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    try:
-        found.begin("--etcd-progress-ms", "100")
-        yield found
-    finally:
-        found.end()
+    with Cluster(tmp_path, options=["--etcd-progress-ms", "100"]) as cluster:
+        yield cluster.start()
 
 
 def leader_and_followers(machines):
-    with machines["n1"].client() as kv:
-        leader = until(lambda: kv.status()[0].leader, LIMIT_S)
-    return machines[leader], [it for it in machines.values() if it.name != leader]
+    leader = machines.leader()
+    return leader, [it for it in machines if it is not leader]
 
 
 async def watch(channel, metadata=(), **fields):
@@ -107,7 +102,7 @@ async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machin
             put = kv_pb2.PutRequest(key=b"n", value=value)
             both = asyncio.gather(renew(), keys.Put(put, timeout=LIMIT_S))
             if value == b"10":
-                leader.process.send_signal(fault)
+                leader.send_signal(fault)
             assert (await both)[0] == 600
         seen = []
         while len(seen) < len(values):
@@ -118,7 +113,7 @@ async def test_streams_and_waiters_of_a_surviving_node_outlast_a_failover(machin
 
 
 async def test_without_a_quorum_only_watches_that_require_a_leader_end(machines):
-    survivor, *others = machines.values()
+    survivor, *others = machines
     async with grpc.aio.insecure_channel(survivor.endpoint) as channel:
         reporting = await watch(channel, key=b"key", progress_notify=True)
         assert not (await reporting.read()).events
@@ -126,9 +121,9 @@ async def test_without_a_quorum_only_watches_that_require_a_leader_end(machines)
         for other in others:
             other.kill()
         assert await failure(strict.read()) == ("UNAVAILABLE", "etcdserver: no leader")
-        others[0].start(list(machines.values()))
+        others[0].start()
         with survivor.client() as kv:
             await asyncio.to_thread(kv.put, "key", "back")
         assert (await plain.read()).events[0].kv.value == b"back"
-        survivor.process.terminate()
+        survivor.send_signal(signal.SIGTERM)
         assert await failure(plain.read()) == ("UNAVAILABLE", "etcdserver: server stopped")

@@ -2,38 +2,23 @@
 
 import grpc
 import pytest
-from machines import LIMIT_S, Machines
-from released import environment_of
-from waiting import until
+from upgrades import install
 
 from kvraft.etcd import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import LIMIT_S, until
 
 
 @pytest.fixture
 def machines(tmp_path):
-    found, old = Machines(tmp_path, "n1 n2 n3"), environment_of(tmp_path, "0.3")
-    try:
-        for machine in found.values():
-            machine.environment = old
-        found.begin()
-        yield found
-    finally:
-        found.end()
-
-
-def upgrade(machines, name):
-    machines[name].stop()
-    machines[name].environment = None
-    machines[name].start([*machines.values()])
-    machines.serve()
+    with Cluster(tmp_path, release="0.3") as cluster:
+        yield cluster.start()
 
 
 def test_reads_work_at_once_and_writes_after_the_last_upgrade(machines):
     with machines["n1"].client() as kv:
         kv.put("k", "old")
-    upgrade(machines, "n3")
+    install(None, machines["n3"])
     with grpc.insecure_channel(machines["n3"].endpoint) as channel:
         keys, cluster = kv_pb2_grpc.KVStub(channel), cluster_pb2_grpc.ClusterStub(channel)
 
@@ -60,8 +45,8 @@ def test_reads_work_at_once_and_writes_after_the_last_upgrade(machines):
         assert refusal.startswith("kvraft: the request needs a cluster upgrade"), refusal
         assert (read(), names_with_urls()) == ((b"old", 1), {"n3"})
 
-        upgrade(machines, "n1")
-        upgrade(machines, "n2")
-        until(lambda: not put(), LIMIT_S)
+        install(None, machines["n1"])
+        install(None, machines["n2"])
+        until(lambda: not put())
         assert read() == (b"new", 2)
-        until(lambda: names_with_urls() == set(machines), LIMIT_S)
+        until(lambda: names_with_urls() == {"n1", "n2", "n3"})

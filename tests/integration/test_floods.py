@@ -6,22 +6,18 @@ With `pytest -s`, each flood prints its figures.
 import resource
 import sys
 import time
-from functools import partial
+from functools import cache, partial
 from urllib.request import ProxyHandler, build_opener
 
 import grpc
 import pytest
 import raw_http2 as h2
 from flood import WINDOW_S, Flood, Observer, memory_bytes, pour, running
-from waiting import until
 
 from kvraft.api.common.limits import ServiceLimits, service_limits
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, watch_pb2
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import until
 
 MIB = 1 << 20
 MEMORY_LIMIT = 512 * MIB
@@ -143,23 +139,24 @@ FLOODS = {
 
 
 @pytest.fixture
-def limited_cluster(idle_cluster):
+def limited_cluster(machines):
     """Three nodes that serve HTTP, and whose memory limit gives them a small budget."""
     soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
     resource.setrlimit(resource.RLIMIT_RSS, (MEMORY_LIMIT, hard))
     try:
-        started = local_cluster.start(idle_cluster, http=True)
+        for node in machines:
+            node.start("--http-listen", node.http)
     finally:
         resource.setrlimit(resource.RLIMIT_RSS, (soft, hard))
-    wait_until_ready(idle_cluster, started)
-    with Client(idle_cluster.endpoints, timeout=60) as client:
+    machines.wait_ready()
+    with Client(machines.endpoints, timeout=60) as client:
         client.put("large", bytes(1_000_000))
-    with grpc.insecure_channel(leader_of(idle_cluster)[0].endpoint) as channel:
+    with grpc.insecure_channel(leader_of(machines)[0].endpoint) as channel:
         put = kv_pb2_grpc.KVServiceStub(channel).Put
         keys = (b"key/%d" % number for number in range(1_000))
         for written in [put.future(kv_pb2.PutRequest(key=key), timeout=60) for key in keys]:
             written.exception()  # a refused write only makes the lists shorter
-    return idle_cluster
+    return machines
 
 
 def status_of(node):
@@ -177,7 +174,7 @@ def leader_of(cluster):
                 return node, status.header.raft_term
         return None
 
-    return until(find, 60)
+    return until(find)
 
 
 def settled_status(node, term):
@@ -188,7 +185,7 @@ def settled_status(node, term):
         is_between = status.role != cluster_pb2.ROLE_LEADER and status.header.raft_term == term
         return None if is_between else status
 
-    return until(settled, 60)
+    return until(settled)
 
 
 def buffered_bytes(node):
@@ -212,16 +209,23 @@ def serve_meanwhile(node, flood_s):
 
 @pytest.mark.parametrize("name", FLOODS)
 def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, name):
-    (flood, cost), (leader, term) = FLOODS[name](), leader_of(limited_cluster)
-    pid, pids = leader.pid(), [node.pid() for node in limited_cluster.nodes]
-    buffered_bytes(leader)  # the first scrape imports a library
-    before = memory_bytes(pid, "VmRSS")
-    for connections, flood_s in (1, 1.0), (300, 2.0):
+    (flood, cost), pids = FLOODS[name](), [node.pid for node in limited_cluster]
+
+    @cache
+    def idle_bytes(node):
+        buffered_bytes(node)  # the first scrape imports a library
+        return memory_bytes(node.pid, "VmRSS")
+
+    def is_conclusive(connections, flood_s):
+        """Check one flood. Return False if the machine held back a node and caused an election."""
+        leader, term = leader_of(limited_cluster)
+        pid, before = leader.pid, idle_bytes(leader)
+        stalls = status_of(leader).counters["disk_stalls"]
         observer = Observer(leader.endpoint, pid, pids)
         with running(observer.run):
             with running(partial(pour, leader.endpoint, flood, connections)):
                 latency_s = serve_meanwhile(leader, flood_s)
-            until(lambda: buffered_bytes(leader) == 0, 60)
+            until(lambda: buffered_bytes(leader) == 0)
         grown, status = memory_bytes(pid, "VmHWM") - before, settled_status(leader, term)
         sys.stdout.write(
             f"\n{name} x {connections}: +{grown / MIB:.0f} MiB, stall {observer.stall_s:.3f} s of "
@@ -229,7 +233,11 @@ def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, 
         )
         assert grown < BUDGET + connections * CONNECTION_BYTES + cost(connections) + TRANSIENT_BYTES
         assert observer.stall_s < WINDOW_S
-        is_starved = observer.starved_s > WINDOW_S / 2 or status.counters["disk_stalls"]
+        is_starved = observer.starved_s > WINDOW_S / 2 or status.counters["disk_stalls"] > stalls
         if status.header.raft_term != term and is_starved:
-            pytest.skip("the machine itself held back a node for long enough to cause an election")
+            return False
         assert (status.role, status.header.raft_term) == (cluster_pb2.ROLE_LEADER, term)
+        return True
+
+    until(partial(is_conclusive, 1, 1.0))
+    until(partial(is_conclusive, 300, 2.0))

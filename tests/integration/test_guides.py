@@ -15,8 +15,6 @@ from doc_examples import DEFAULT_ENDPOINTS, blocks, commands, run_python, run_sh
 import kvraft_client
 from kvraft_client import Client
 
-pytestmark = pytest.mark.slow
-
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 CONDITIONS = (DOCS / "conditions.md").read_text()
 CLIENT = (DOCS / "client.md").read_text()

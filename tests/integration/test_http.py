@@ -4,17 +4,12 @@ import re
 import shutil
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from waiting import until
+from dev_clusters import start
 
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
-from kvraft_chaos.machine import free_base_port
-from kvraft_client import Client
+from tests.harness.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -25,20 +20,6 @@ def shown(page):
     """The curl lines of a page."""
     text = (ROOT / page).read_text()
     return re.findall(r"^\$ (curl .*?)(?: {2,}#.*)?$", text, re.MULTILINE)
-
-
-@pytest.fixture
-def cluster(tmp_path):
-    """What `make up` leaves: three nodes with HTTP, and alice on seat 14C."""
-    found = local_cluster.describe(tmp_path / ".kvraft", 3, free_base_port(3, PORT_STEP))
-    try:
-        wait_until_ready(found, local_cluster.start(found, http=True))
-        with Client(found.endpoints) as kv:
-            kv.put("seat/14C", "free")
-            kv.cas("seat/14C", "alice", expect_value="free")
-        yield found
-    finally:
-        local_cluster.stop(list(found.nodes))
 
 
 def run(command, node):
@@ -60,45 +41,31 @@ def run(command, node):
         return "".join(lines)
 
 
-def test_every_line_of_the_manual(tmp_path):
-    cluster = local_cluster.describe(tmp_path / ".kvraft", 3, free_base_port(3, PORT_STEP))
-    try:
-        wait_until_ready(cluster, local_cluster.start(cluster, http=True))
-        lines = shown("docs/http.md")
-        assert len(lines) == 11
-        for number, line in enumerate(lines):
-            told = run(line, cluster.nodes[number % 3])
-            assert not told.startswith("failed"), (line, told)
-    finally:
-        local_cluster.stop(list(cluster.nodes))
+def test_every_line_of_the_manual(dev_cluster):
+    start(dev_cluster, http=True)
+    lines = shown("docs/http.md")
+    assert len(lines) == 11
+    for number, line in enumerate(lines):
+        told = run(line, dev_cluster.nodes[number % 3])
+        assert not told.startswith("failed"), (line, told)
 
 
-def test_a_node_starts_although_its_http_port_is_in_use(tmp_path):
-    cluster = local_cluster.describe(tmp_path / ".kvraft", 3, free_base_port(3, PORT_STEP))
-    first, second, _ = cluster.nodes
+def test_a_node_starts_although_its_http_port_is_in_use(dev_cluster):
+    first, second, _ = dev_cluster.nodes
     host, _, port = first.http.rpartition(":")
-    try:
-        with socket.create_server((host, int(port))):
-            wait_until_ready(cluster, local_cluster.start(cluster, http=True))
-        until(second.serves_http)  # a probe gives up after a second
-        assert not first.serves_http()
-    finally:
-        local_cluster.stop(list(cluster.nodes))
+    with socket.create_server((host, int(port))):
+        start(dev_cluster, http=True)
+    until(second.serves_http)  # a probe gives up after a second
+    assert not first.serves_http()
 
 
-def test_a_node_answers_probes_at_a_port_of_their_own(tmp_path):
+def test_a_node_answers_probes_at_a_port_of_their_own(machines):
     """It needs neither the port for HTTP nor other nodes."""
-    port = free_base_port(1, PORT_STEP)
-    address = f"127.0.0.1:{port + 1}"
-    words = ["--name", "n1", "--data-dir", tmp_path / "d", "--listen", f"127.0.0.1:{port}"]
-    words += ["--peers", ",".join(f"n{n}=127.0.0.1:{port + n + 1}" for n in (1, 2, 3))]
-    command = [sys.executable, "-m", "kvraft", "serve", *words, "--metrics-listen", address]
-    ask = ["curl", "-sS"]
-    patiently = ["--retry-connrefused", "--retry", "60", "--retry-delay", "1"]
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as node:
-        try:
-            alive = subprocess.check_output([*ask, *patiently, f"{address}/livez"], text=True)
-            ready = subprocess.check_output([*ask, f"{address}/readyz"], text=True)
-        finally:
-            node.terminate()
+    node = machines["n1"]
+    node.start("--metrics-listen", node.metrics)
+    node.logged("serving metrics")
+    alive, ready = (
+        subprocess.check_output(["curl", "-sS", f"{node.metrics}/{path}"], text=True)
+        for path in ("livez", "readyz")
+    )
     assert (alive, ready[:10]) == ("alive\n", "not ready:")

@@ -12,47 +12,31 @@ ADD_IPV6 = "ip address add 2001:db8::1/128 dev lo nodad"
 DISABLE_IPV6 = "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6"
 
 SCRIPT = """
-import subprocess, sys, time, urllib.request
-from kvraft_client import Client
+import sys, urllib.request
+from pathlib import Path
+from tests.harness.cluster import Cluster
 
-data, wildcard, *hosts = sys.argv[1:]
-peers = ",".join(f"n{n}={hosts[n % len(hosts)]}:40{n}0" for n in (1, 2, 3))
-nodes = [
-    subprocess.Popen([
-        sys.executable, "-m", "kvraft", "serve", f"--name=n{n}", f"--data-dir={data}/n{n}",
-        f"--peers={peers}", "--rejoin=false", f"--peer-listen=[::]:40{n}0",
-        f"--listen={wildcard}:40{n}1", f"--http-listen=[::]:40{n}2",
-        f"--metrics-listen=[::]:40{n}3",
-    ])
-    for n in (1, 2, 3)
-]
+folder, wildcard, *hosts = sys.argv[1:]
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
-def await_ready(address):
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            return opener.open(f"http://{address}/readyz", timeout=5).close()
-        except OSError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
-
-try:
+with Cluster(Path(folder), http=True, metrics=True) as cluster:
+    for n, node in enumerate(cluster, 1):
+        node.peer, node.relay = f"[::]:40{n}0", f"{hosts[n % len(hosts)]}:40{n}0"
+        node.endpoint = f"{wildcard}:40{n}1"
+        node.http, node.metrics = f"[::]:40{n}2", f"[::]:40{n}3"
+    for node in cluster:
+        node.start()
     for host in hosts:
-        for n in (1, 2, 3):
-            await_ready(f"{host}:40{n}2")
-            await_ready(f"{host}:40{n}3")
-            with Client(f"{host}:40{n}1") as kv:
-                kv.put("key", host, timeout=30)
-finally:
-    for node in nodes:
-        node.kill()
-        node.wait()
+        for n, node in enumerate(cluster, 1):
+            node.endpoint, node.metrics = f"{host}:40{n}1", f"{host}:40{n}3"
+            cluster.wait_ready([node])
+            node.logged("serving HTTP")
+            opener.open(f"http://{host}:40{n}2/livez").close()
+            with node.client() as kv:
+                kv.put("key", host)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wildcard", ["[::]", "0.0.0.0"])
 @pytest.mark.parametrize(
     ("commands", "hosts"),

@@ -3,30 +3,21 @@
 from itertools import islice
 from random import Random
 
-import pytest
 from command_line import kvraft
-from machines import LIMIT_S, Machines
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
+from tests.harness.waiting import LIMIT_S
 
 KEY = "k" * 2_048
 VALUES = [Random(seed).randbytes(3 << 19) for seed in range(3)]
 
 
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
-
-
 def test_the_largest_values_are_replicated_watched_exported_and_restored(machines, tmp_path):
-    machines.begin()
-    for machine, value in zip(machines.values(), VALUES, strict=True):  # two nodes forward
+    machines.start()
+    for machine, value in zip(machines, VALUES, strict=True):  # two nodes forward
         with machine.client() as kv:
             kv.put(KEY, value)
-    machines.end()
-    machines.begin()
+    machines.kill()
+    machines.start()
 
     n1 = machines["n1"]
     with n1.client() as kv:
@@ -45,7 +36,7 @@ def test_the_largest_values_are_replicated_watched_exported_and_restored(machine
         imported = kvraft(*options, "import", str(tmp_path / "export"))
         assert imported.exit_code == 0, imported.output
         assert kv.get(KEY).value == VALUES[2]
-    machines.end()
+    machines.kill()
 
     restored = machines.add("restored", "n1")
     restored.serve("--single", "--restore", str(tmp_path / "backup"))

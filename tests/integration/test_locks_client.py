@@ -13,12 +13,8 @@ from functools import partial
 from uuid import uuid4
 
 import pytest
-import waiting
 from command_line import kvraft
-from own_time import own_time
-from processes import kill, start
 
-from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft_client import (
     AlreadyHeld,
     AsyncClient,
@@ -34,23 +30,16 @@ from kvraft_client import (
     conditions,
 )
 from kvraft_client.policy.progress import Phase
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import eventually, own_time, until
 
 WAITERS = 20
 TIMEOUT_S = 40
 TTL_S = 5.0
 """A lease with this TTL survives a stall of 2 s and the election that follows."""
-until = partial(waiting.until, limit_s=20.0)
 
 
-async def eventually(condition):
-    async with asyncio.timeout(30):
-        while not await condition():
-            await asyncio.sleep(0.01)
-
-
-def test_a_lock_and_its_fence(module_cluster: LocalCluster) -> None:
+def test_a_lock_and_its_fence(module_cluster: Cluster) -> None:
     with Client(module_cluster.endpoints) as kv:
         with kv.lock("one/a", ttl=6.0) as lock:
             assert kv.put("one/k", "v", fence=lock).value == b"v"
@@ -78,7 +67,7 @@ def test_a_lock_and_its_fence(module_cluster: LocalCluster) -> None:
                 lock.check()
 
 
-def test_shared_counted_and_several_locks(module_cluster: LocalCluster) -> None:
+def test_shared_counted_and_several_locks(module_cluster: Cluster) -> None:
     with Client(module_cluster.endpoints) as kv:
         with (
             kv.lock("two/r", shared=True, owner="a") as one,
@@ -98,7 +87,7 @@ def test_shared_counted_and_several_locks(module_cluster: LocalCluster) -> None:
         assert list(kv.list_locks("two/")) == []
 
 
-def test_guards(module_cluster: LocalCluster) -> None:
+def test_guards(module_cluster: Cluster) -> None:
     with Client(module_cluster.endpoints) as kv:
         kv.guard("three/", lock="three")
         try:
@@ -116,7 +105,7 @@ def test_guards(module_cluster: LocalCluster) -> None:
 
 
 @asynccontextmanager
-async def clients(cluster: LocalCluster) -> AsyncIterator[list[AsyncClient]]:
+async def clients(cluster: Cluster) -> AsyncIterator[list[AsyncClient]]:
     """Yield one that talks to each node, and to no other."""
     async with AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_S):
         yield [
@@ -125,16 +114,13 @@ async def clients(cluster: LocalCluster) -> AsyncIterator[list[AsyncClient]]:
         ]
 
 
-async def until_waiting(client: AsyncClient, name: str, waiters: int) -> None:
-    while True:
-        lock = await client.describe_lock(name)
-        if lock is not None and lock.waiter_count == waiters:
-            return
-        await asyncio.sleep(0.002)
+async def has_waiters(client: AsyncClient, name: str, waiters: int) -> bool:
+    lock = await client.describe_lock(name)
+    return lock is not None and lock.waiter_count == waiters
 
 
 def test_waiters_are_granted_in_the_order_in_which_they_came(
-    module_cluster: LocalCluster,
+    module_cluster: Cluster,
 ) -> None:
     async def part() -> None:
         name, granted, inside = uuid4().hex, [], 0
@@ -155,7 +141,7 @@ def test_waiters_are_granted_in_the_order_in_which_they_came(
         ):
             for number in range(WAITERS):
                 group.create_task(wait(nodes[number % 3], number))
-                await until_waiting(nodes[0], name, number + 1)
+                await eventually(partial(has_waiters, nodes[0], name, number + 1))
             granted.append((-1, first.token))
         numbers, tokens = zip(*granted, strict=True)
         assert numbers == tuple(range(-1, WAITERS))
@@ -166,7 +152,7 @@ def test_waiters_are_granted_in_the_order_in_which_they_came(
 
 @pytest.mark.parametrize("parties", [2, 3, 10])
 def test_exactly_one_wait_of_a_cycle_is_refused_and_the_others_proceed(
-    module_cluster: LocalCluster, parties: int
+    module_cluster: Cluster, parties: int
 ) -> None:
     """Each task holds a lock and requests the next one, all at the same time."""
 
@@ -198,7 +184,7 @@ def test_exactly_one_wait_of_a_cycle_is_refused_and_the_others_proceed(
     asyncio.run(part())
 
 
-def test_the_lock_of_a_dead_client_passes_on_after_its_ttl(module_cluster: LocalCluster) -> None:
+def test_the_lock_of_a_dead_client_passes_on_after_its_ttl(module_cluster: Cluster) -> None:
     code = (
         "import os, sys; from kvraft_client import Client;"
         f"kv = Client({module_cluster.endpoints!r});"
@@ -217,7 +203,7 @@ def test_the_lock_of_a_dead_client_passes_on_after_its_ttl(module_cluster: Local
             kv.put("six", "late", fence=("six", int(dead.stdout)))
 
 
-def test_elections_and_jobs(module_cluster: LocalCluster) -> None:
+def test_elections_and_jobs(module_cluster: Cluster) -> None:
     with Client(module_cluster.endpoints) as kv, Client(module_cluster.endpoints) as other:
         one, two = kv.election("seven", candidate="one"), other.election("seven", candidate="two")
         one.campaign()
@@ -239,7 +225,7 @@ def test_elections_and_jobs(module_cluster: LocalCluster) -> None:
         assert len(runs) == 1
 
 
-def test_the_command_line(module_cluster: LocalCluster) -> None:
+def test_the_command_line(module_cluster: Cluster) -> None:
     there = {"KVRAFT_ENDPOINTS": module_cluster.endpoints}
     inner = f'"{sys.executable}" -m kvraft'
     script = (
@@ -265,7 +251,7 @@ def test_the_command_line(module_cluster: LocalCluster) -> None:
     until(lambda: "nine" in contended())
 
 
-def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: LocalCluster) -> None:
+def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: Cluster) -> None:
     """Workers take turns with a fenced counter; each node is killed once meanwhile."""
     workers, turns = 6, 5
 
@@ -299,8 +285,8 @@ def test_killing_each_leader_loses_no_waiter_and_no_increment(cluster: LocalClus
                     return len(tokens) >= wanted or all(each.done() for each in tasks)
 
                 await eventually(went_on)
-                await asyncio.to_thread(kill, [node])
-                await asyncio.to_thread(start, cluster)
+                await asyncio.to_thread(node.kill)
+                await asyncio.to_thread(cluster.start)
             await asyncio.gather(*tasks)
 
             assert int((await kv.get("count")).value) == workers * turns
@@ -325,7 +311,7 @@ def rival(endpoints: str, name: str) -> Iterator[threading.Event]:
     thread.join()
 
 
-def test_a_blocked_event_loop_keeps_its_lock(module_cluster: LocalCluster) -> None:
+def test_a_blocked_event_loop_keeps_its_lock(module_cluster: Cluster) -> None:
     endpoints = module_cluster.endpoints
 
     async def main() -> None:
@@ -339,7 +325,7 @@ def test_a_blocked_event_loop_keeps_its_lock(module_cluster: LocalCluster) -> No
     asyncio.run(main())
 
 
-def test_an_event_loop_that_hangs_loses_its_lock(module_cluster: LocalCluster) -> None:
+def test_an_event_loop_that_hangs_loses_its_lock(module_cluster: Cluster) -> None:
     endpoints = module_cluster.endpoints
 
     async def main() -> None:

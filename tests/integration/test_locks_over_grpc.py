@@ -2,8 +2,6 @@
 
 import asyncio
 import json
-import os
-import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -12,11 +10,7 @@ from uuid import uuid4
 import grpc.aio
 import pytest
 from grpc_wire import Failed, failing, failure_of
-from own_time import own_time
-from processes import kill
-from waiting import until as wait_for
 
-from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
     kv_pb2,
     kv_pb2_grpc,
@@ -25,9 +19,8 @@ from kvraft.v1 import (
     lock_pb2,
     lock_pb2_grpc,
 )
-from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import eventually, own_time, until
 
 TIMEOUT_S = 40
 
@@ -59,7 +52,7 @@ OPTIONS = [("grpc.service_config", json.dumps({"methodConfig": [AGAIN]}))]
 class Stubs:
     """Stubs of every node, and names that no other test has."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.channels = [
             grpc.aio.insecure_channel(node.endpoint, OPTIONS) for node in cluster.nodes
@@ -116,31 +109,42 @@ class Stream:
         raise AssertionError("it ended without an error")
 
 
-def run_with_stubs(cluster: LocalCluster, part: Callable[[Stubs], Awaitable[None]]) -> None:
-    """Run a test with stubs of every node."""
+class MissedMomentError(Exception):
+    """The machine stopped the test for so long that it could not set up its scenario."""
 
-    async def run() -> None:
+
+def run_with_stubs(cluster: Cluster, part: Callable[[Stubs], Awaitable[None]]) -> None:
+    """Run a test with stubs of every node. After a missed moment, start over with a new lock."""
+
+    async def run() -> bool:
         stubs = Stubs(cluster)
-        async with asyncio.timeout(TIMEOUT_S):
-            await part(stubs)
-        for channel in stubs.channels:
-            await channel.close()
-
-    asyncio.run(run())
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    while True:
         try:
-            if await condition():
-                return
+            async with asyncio.timeout(TIMEOUT_S):
+                await part(stubs)
+        except MissedMomentError:
+            return False
+        finally:
+            for channel in stubs.channels:
+                await channel.close()
+        return True
+
+    until(lambda: asyncio.run(run()))
+
+
+async def answered(call: Callable[[], Awaitable]):
+    """Repeat a call while the cluster has no leader, and return its result."""
+
+    async def attempt():
+        try:
+            return [await call()]
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNAVAILABLE:  # nobody leads for a moment
+            if error.code() is not grpc.StatusCode.UNAVAILABLE:
                 raise
-        await asyncio.sleep(0.05)
+
+    return (await eventually(attempt))[0]
 
 
-def test_the_end_of_a_lease_passes_its_lock_on(module_cluster: LocalCluster) -> None:
+def test_the_end_of_a_lease_passes_its_lock_on(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         begun = time.monotonic()
         holder = Stream(stubs, 0, ttl_ms=3_000)
@@ -168,7 +172,7 @@ def test_the_end_of_a_lease_passes_its_lock_on(module_cluster: LocalCluster) -> 
 
 
 def test_a_waiter_is_kept_for_longer_than_a_sign_of_life_lasts(
-    module_cluster: LocalCluster,
+    module_cluster: Cluster,
 ) -> None:
     """Two of the three nodes forward it to the leader."""
 
@@ -184,7 +188,7 @@ def test_a_waiter_is_kept_for_longer_than_a_sign_of_life_lasts(
     run_with_stubs(module_cluster, part)
 
 
-def test_an_unconfirmed_grant_is_taken_back(module_cluster: LocalCluster) -> None:
+def test_an_unconfirmed_grant_is_taken_back(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         begun, since = time.monotonic(), own_time()
         holder = Stream(stubs, 0)
@@ -198,7 +202,7 @@ def test_an_unconfirmed_grant_is_taken_back(module_cluster: LocalCluster) -> Non
     run_with_stubs(module_cluster, part)
 
 
-def test_a_cancelled_stream_leaves_no_waiter(module_cluster: LocalCluster) -> None:
+def test_a_cancelled_stream_leaves_no_waiter(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         leases = lease_pb2_grpc.LeaseServiceStub(stubs.channels[0])
         holder = Stream(stubs, 0)
@@ -211,9 +215,9 @@ def test_a_cancelled_stream_leaves_no_waiter(module_cluster: LocalCluster) -> No
             stream.call.cancel()
 
             async def is_gone() -> bool:
-                return (await stubs.describe()).waiter_count == 0
+                return (await answered(stubs.describe)).waiter_count == 0
 
-            await until(is_gone)
+            await eventually(is_gone)
             assert own_time() - begun < 4
             failed = await failing(leases.Describe(lease_pb2.DescribeRequest(lease_id=lease_id)))
             assert failed.info.reason == "LEASE_NOT_FOUND"
@@ -221,7 +225,7 @@ def test_a_cancelled_stream_leaves_no_waiter(module_cluster: LocalCluster) -> No
     run_with_stubs(module_cluster, part)
 
 
-def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: LocalCluster) -> None:
+def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         holder = Stream(stubs, 0)
         await holder.granted()
@@ -234,7 +238,7 @@ def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: LocalC
         again = Stream(stubs, 2, key=first.key)
         kept = (await again.queued()).place == place
         if not kept and time.monotonic() - begun > GIVEN_UP_S:
-            pytest.skip("the machine halted")
+            raise MissedMomentError
         assert kept
         await asyncio.sleep(2 * GIVEN_UP_S)
         assert await stubs.release(holder.key)
@@ -245,9 +249,7 @@ def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: LocalC
 
 
 @pytest.mark.parametrize("victim", [0, 1, 2])
-def test_a_waiter_keeps_its_place_when_its_node_is_killed(
-    cluster: LocalCluster, victim: int
-) -> None:
+def test_a_waiter_keeps_its_place_when_its_node_is_killed(cluster: Cluster, victim: int) -> None:
     """One of the three is the leader."""
 
     async def part(stubs: Stubs) -> None:
@@ -259,13 +261,13 @@ def test_a_waiter_keeps_its_place_when_its_node_is_killed(
         place = (await first.queued()).place
         behind = Stream(stubs, others[1])
         await behind.queued()
-        await asyncio.to_thread(kill, [cluster.nodes[victim]])
+        await asyncio.to_thread(cluster.nodes[victim].kill)
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await first.call.read()
         assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
         again = await reattached(stubs, others[1], first.key)
         assert again.place == place
-        await until_released(stubs, others[0], holder.key)
+        await answered(lambda: stubs.release(holder.key, others[0]))
         stream = Stream(stubs, others[1], key=first.key)
         assert (await stream.granted()).place == place
         assert (await stubs.describe(others[0])).waiter_count == 1
@@ -275,45 +277,26 @@ def test_a_waiter_keeps_its_place_when_its_node_is_killed(
 
 async def reattached(stubs: Stubs, node: int, key: bytes) -> lock_pb2.Queued:
     """Ask again with the same key until a node answers; nobody may wait for an election."""
-    while True:
-        try:
-            return await Stream(stubs, node, key=key).queued()
-        except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNAVAILABLE:
-                raise
-            await asyncio.sleep(0.1)
-
-
-async def until_released(stubs: Stubs, node: int, key: bytes) -> None:
-    while True:
-        try:
-            await stubs.release(key, node)
-        except grpc.aio.AioRpcError:
-            await asyncio.sleep(0.1)
-        else:
-            return
+    return await answered(lambda: Stream(stubs, node, key=key).queued())
 
 
 @contextmanager
-def stopped(pids: list[int]) -> Iterator[None]:
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+def stopped(nodes: list[Node]) -> Iterator[None]:
+    for node in nodes:
+        node.pause()
     try:
         yield
     finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
+        for node in nodes:
+            node.resume()
 
 
 def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
-    cluster: LocalCluster,
+    cluster: Cluster,
 ) -> None:
-    with Client(cluster.endpoints) as kv:
-        name = wait_for(lambda: kv.status()[0].leader)
-    leader = [node.name for node in cluster.nodes].index(name)
-    follower, other = (node for node in range(3) if node != leader)
-
     async def part(stubs: Stubs) -> None:
+        leader = cluster.nodes.index(cluster.leader())
+        follower, other = (node for node in range(3) if node != leader)
         holder = Stream(stubs, leader)
         await holder.granted()
         assert await stubs.confirm(holder.key, leader)
@@ -324,9 +307,9 @@ def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
             each.call.cancel()
         await asyncio.sleep(0.8 * GIVEN_UP_S)
         # The other follower stalls too, or it would help to replace the leader.
-        with stopped([cluster.nodes[node].pid() for node in (leader, other)]):
+        with stopped([cluster[leader], cluster[other]]):
             if time.monotonic() - begun > GIVEN_UP_S:
-                pytest.skip("the machine halted")
+                raise MissedMomentError
             again = asyncio.gather(*(reattached(stubs, leader, each.key) for each in waiting))
             await asyncio.sleep(0.4)  # after a longer stall, the leader can reject the releases
         assert [each.place for each in await again] == places
@@ -336,14 +319,12 @@ def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
     run_with_stubs(cluster, part)
 
 
-def test_a_node_without_a_leader_ends_its_streams_unknown(cluster: LocalCluster) -> None:
-    pids = [pid for node in cluster.nodes[1:] if (pid := node.pid()) is not None]
-
+def test_a_node_without_a_leader_ends_its_streams_unknown(cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         await Stream(stubs, 0).granted()
         waiting = Stream(stubs, 0)
         place = (await waiting.queued()).place
-        with stopped(pids):
+        with stopped(cluster.nodes[1:]):
             failed = await waiting.failed()
             assert failed.code is grpc.StatusCode.UNAVAILABLE
             assert failed.metadata["outcome"] == "UNKNOWN"

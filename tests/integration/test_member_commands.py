@@ -9,26 +9,25 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from forked_node import ForkedNode
-from processes import start
+from dev_clusters import start
 from typer.testing import CliRunner, Result
-from waiting import until
 
 from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.cli.app import app
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 
 class Site:
     """A local cluster of one, and room for the nodes that join it."""
 
-    def __init__(self, directory: Path) -> None:
-        port = free_base_port(5, PORT_STEP)
-        self.nodes = {each.name: each for each in local_cluster.describe(directory, 5, port).nodes}
-        self.first = local_cluster.describe(directory, 1, port)
-        self.joined: dict[str, ForkedNode] = {}
+    def __init__(self, first: LocalCluster, machines: Cluster) -> None:
+        self.first = first
+        self.nodes = {"n1": first.nodes[0]} | {it: machines.add(it) for it in ("n2", "n3", "n4")}
 
     def _arguments(self, *words: str) -> list[str]:
         endpoints = ",".join(each.endpoint for each in self.nodes.values())
@@ -56,22 +55,18 @@ class Site:
             if words := shlex.split(line.partition(": kvraft serve ")[2]):
                 node = self.nodes[words[1]]
                 own = {"DIR": str(node.data), "HOST:PORT": node.endpoint}
-                command = [sys.executable, "-m", "kvraft", "serve"]
-                node.directory.mkdir()
-                self.joined[node.name] = ForkedNode([*command, *(own.get(w, w) for w in words)])
+                node.run(*(own.get(word, word) for word in words))
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    made = Site(tmp_path / ".kvraft")
+    first = local_cluster.describe(tmp_path / ".kvraft", 1, free_base_port(1, PORT_STEP))
     try:
-        start(made.first)
-        yield made
+        start(first)
+        with Cluster(tmp_path, 0) as machines:
+            yield Site(first, machines)
     finally:
-        for each in made.joined.values():
-            each.kill()
-            each.wait()
-        local_cluster.stop(list(made.first.nodes))
+        local_cluster.stop(list(first.nodes))
 
 
 def test_a_client_follows_a_store_that_grows_and_leaves_its_first_node(site: Site) -> None:

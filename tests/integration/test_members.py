@@ -6,21 +6,11 @@ from threading import Event, Thread
 
 import pytest
 import trustme
-from machines import LIMIT_S, Machines
 from peer_plane import free_addresses
 from traffic import Traffic
-from waiting import until
 
 from kvraft_client import Client, InvalidRequest, KvraftError
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
+from tests.harness.waiting import LIMIT_S, until
 
 
 def voters(kv):
@@ -34,23 +24,24 @@ def status(kv):
 
 def begin_alone(machine):
     machine.serve("--single", "--rejoin")
-    machine.says("serving clients")
+    machine.logged("serving clients")
     with machine.client() as kv:
         kv.begin_cluster()
         kv.get("any")
 
 
 def grow(kv, machines, names, member, *extra):
-    new = [machines.get(name) or machines.add(name, name) for name in names.split()]
+    known = {each.name: each for each in machines}
+    new = [known.get(name) or machines.add(name) for name in names.split()]
     kv.add_members({each.name: each.peer for each in new})
     for machine in new:
         machine.join(machines[member], *extra)
-    until(lambda: voters(kv) >= set(names.split()), LIMIT_S)
+    until(lambda: voters(kv) >= set(names.split()))
 
 
 def remove(kv, machine):
     kv.remove_member(machine.name)
-    assert machine.ended() == 4
+    assert machine.exit_status() == 4
 
 
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
@@ -71,7 +62,7 @@ def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(
             grow(kv, machines, "n2 n3", "n1")
             grow(kv, machines, "n4 n5", "n2")
             discovering = (kv, *traffic.clients)
-            until(lambda: all(len(each.status()) == 5 for each in discovering), LIMIT_S)
+            until(lambda: all(len(each.status()) == 5 for each in discovering))
             for number in range(1, 6):
                 grow(kv, machines, f"m{number}", "n5")
                 remove(kv, machines[f"n{number}"])
@@ -94,13 +85,13 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     issued.cert_chain_pems[0].write_to_path(tmp_path / "cert")
     issued.private_key_pem.write_to_path(tmp_path / "key")
     tls = [f"--peer-tls-{part}={tmp_path / part}" for part in ("ca", "cert", "key")]
-    machines.begin(*tls, "--cluster", "shop")
-    new = machines.add("n4", "n4")
+    machines.start(*tls, "--cluster", "shop")
+    new = machines.add("n4")
     new.join(machines["n1"])
-    new.says("cannot reach the node of --join", "TLS on both sides or on none")
+    new.logged("cannot reach the node of --join", "TLS on both sides or on none")
     new.stop()
     new.join(machines["n1"], *tls)
-    new.says(f"n4 waits to be added; run `kvraft member add n4={new.peer}`")
+    new.logged(f"n4 waits to be added; run `kvraft member add n4={new.peer}`")
     with new.client() as kv:
         warnings = {each.code: each.fields for each in status(kv).warnings}
     assert warnings["NOT_ADDED"] == {"node": "n4", "address": new.peer}
@@ -110,32 +101,32 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     with machines["n2"].client() as kv:
         kv.put("k", "v")
         kv.add_members({"n4": new.peer})
-        until(lambda: "n4" in voters(kv), LIMIT_S)
+        until(lambda: "n4" in voters(kv))
         remove(kv, machines["n1"])
     new.stop()
     min((new.data / "wal").iterdir()).unlink()
     new.join(machines["n1"], *tls)
 
-    new.says("the damaged data was set aside")
+    new.logged("the damaged data was set aside")
     with new.client() as kv:
         assert (kv.get("k").value, status(kv).cluster_name) == (b"v", "shop")
 
 
 def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machines):
-    n1, n2, n3 = machines.values()
+    n1, n2, n3 = machines
     n2.join(n1)
     n3.join(n2)
-    n3.says(f"n3 is refused by the node of --join, at {n2.peer}: n2 does not know the members")
+    n3.logged(f"n3 is refused by the node of --join, at {n2.peer}: n2 does not know the members")
     assert "waits to be added" not in n3.log
 
 
 def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines):
-    n1, n2, _ = machines.values()
+    n1, n2, _ = machines
     begin_alone(n1)
     with n1.client() as kv:
         kv.add_members({"n2": str(free_addresses(1)[0])})
     n2.join(n1)
-    n2.says(
+    n2.logged(
         "n2 can connect to some members (n1), but they do not connect back: either they have a "
         "wrong address for n2, or",
         "`kvraft member list`",
@@ -143,11 +134,11 @@ def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines
 
 
 def test_wrong_requests_are_refused_at_every_node(machines):
-    machines.begin()
+    machines.start()
     n1, free = machines["n1"], str(free_addresses(1)[0])
-    for machine in machines.values():
+    for machine in machines:
         with machine.client() as kv:
-            until(lambda: all(it.peer_address and it.endpoint for it in kv.members()), LIMIT_S)
+            until(lambda: all(it.peer_address and it.endpoint for it in kv.members()))
     wrong = [
         ({"n1": free}, f"n1 is already a member, at {n1.peer}"),
         ({"n4": n1.peer}, "is already the address of n1"),
@@ -161,7 +152,7 @@ def test_wrong_requests_are_refused_at_every_node(machines):
             "the cluster would have 9 members",
         ),
     ]
-    for machine in machines.values():
+    for machine in machines:
         with machine.client() as kv:
             for addresses, told in wrong:
                 with pytest.raises(InvalidRequest, match=told):
@@ -169,7 +160,7 @@ def test_wrong_requests_are_refused_at_every_node(machines):
             kv.add_members({"n4": free})
             kv.remove_member("n4")
 
-    with Client([each.endpoint for each in machines.values()], timeout=LIMIT_S) as kv:
+    with machines.client() as kv:
         kv.transfer_leadership("n1")  # only the leader can, so the client must know it
         remove(kv, n1)
     with machines["n2"].client() as kv:
@@ -180,15 +171,15 @@ def test_wrong_requests_are_refused_at_every_node(machines):
 
 
 def test_with_dial_no_other_address_is_tried(machines):
-    machines.begin()
+    machines.start()
     n1, n2 = machines.of("n1 n2")
     with n1.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+        until(lambda: all(each.peer_address for each in kv.members()))
     nowhere = free_addresses(1)[0]
     n1.stop()
-    n1.start(list(machines.values()), "--dial", f"n2={nowhere}")
+    n1.start("--dial", f"n2={nowhere}")
 
     with n1.client() as kv:
-        until(lambda: f"cannot reach n2 at {nowhere}" in str(kv.status()[0].problems), LIMIT_S)
+        until(lambda: f"cannot reach n2 at {nowhere}" in str(kv.status()[0].problems))
         assert status(kv).counters["dial_failures"] > 10
     assert f"n2 at {n2.peer}" not in n1.log.rpartition("data directory:")[2]

@@ -12,17 +12,12 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from processes import kill, start
-from waiting import until
 
-from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
 from kvraft_client import Client, NoSpace, operations
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(300),  # it is work for the processor, which others may use too
-    pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no peak is shown"),
-]
+pytestmark = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no peak is shown")
 
 MIB = 1 << 20
 LIMIT = 180 * MIB
@@ -45,9 +40,9 @@ def allowed(limit: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_RSS, (soft, hard))
 
 
-def peak(node: LocalNode) -> int:
+def peak(node: Node) -> int:
     """Return the most memory that a running node has used."""
-    lines = Path(f"/proc/{node.pid()}/status").read_text().splitlines()
+    lines = Path(f"/proc/{node.pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) << 10 for line in lines if line.startswith("VmHWM:"))
 
 
@@ -58,7 +53,7 @@ def write(client: Client, first: int) -> int:
     return numbers.stop
 
 
-def fill(cluster: LocalCluster) -> int:
+def fill(cluster: Cluster) -> int:
     """Write keys until the store has no space; return how many it took.
 
     What reads, frees or keeps alive goes on then.
@@ -83,7 +78,7 @@ def fill(cluster: LocalCluster) -> int:
     return count
 
 
-def overwrite(cluster: LocalCluster, count: int, mebibytes: int) -> None:
+def overwrite(cluster: Cluster, count: int, mebibytes: int) -> None:
     """Make room for a little, and write that many MiB over what is there."""
     with Client(cluster.endpoints, timeout=LIMIT_S) as client:
         for first in (count - 2 * MIB_KEYS, count - MIB_KEYS):
@@ -94,32 +89,27 @@ def overwrite(cluster: LocalCluster, count: int, mebibytes: int) -> None:
             first = write(client, first) % (count - 3 * MIB_KEYS)
 
 
-def wait_caught_up(cluster: LocalCluster) -> None:
-    with Client(cluster.endpoints) as client:
-        until(lambda: len({node.revision for node in client.status()}) == 1, LIMIT_S)
-
-
-def test_small_nodes_hold_a_state_that_larger_ones_wrote(idle_cluster: LocalCluster) -> None:
-    cluster, nodes = idle_cluster, idle_cluster.nodes
+def test_small_nodes_hold_a_state_that_larger_ones_wrote(machines: Cluster) -> None:
+    cluster, nodes = machines, machines.nodes
+    cluster.limit_s = LIMIT_S
     small, *large = nodes
     with allowed(LIMIT):
-        start(cluster)
-    kill(large)
+        cluster.start()
+    cluster.kill(large)
     with allowed(2 * LIMIT):
-        start(cluster)
+        cluster.start()
     with Client(cluster.endpoints) as client:
         client.transfer_leadership("n2")
-    pids = [node.pid() for node in nodes]
     count = fill(cluster)
-    assert [node.pid() for node in nodes] == pids
+    assert cluster.running == nodes
     assert peak(small) < LIMIT
 
-    kill(nodes)
+    cluster.kill(nodes)
     with allowed(LIMIT):
-        start(cluster)
-        kill([small])
+        cluster.start()
+        small.kill()
         overwrite(cluster, count, 30)
-        start(cluster)  # with its old state it needs more than a node that rejoins
-        wait_caught_up(cluster)
-        assert "receiving snapshot" in small.log.read_text()
+        cluster.start()  # with its old state it needs more than a node that rejoins
+        until(lambda: len({node.status().revision for node in nodes}) == 1, LIMIT_S)
+        assert "receiving snapshot" in small.log
         assert max(map(peak, nodes)) < LIMIT

@@ -5,23 +5,18 @@ from contextlib import contextmanager
 
 import pytest
 from command_line import kvraft
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, KvraftError
+from tests.harness.waiting import LIMIT_S, until
 
 
 @pytest.fixture
-def machines(tmp_path):
-    machines = Machines(tmp_path, "n1 n2 n3")
-    try:
-        machines.begin()
-        until(lambda: all(each.peer_address for each in members(machines["n1"])), LIMIT_S)
-        yield machines
-    finally:
-        machines.end()
+def machines(machines):
+    machines.start()
+    until(lambda: all(each.peer_address for each in members(machines["n1"])))
+    return machines
 
 
 def members(machine):
@@ -42,7 +37,7 @@ def move(machines, *names):
     for name, machine in moved.items():
         shutil.copytree(machines[name].data, machine.data)
     for machine in moved.values():
-        machine.start([moved.get(name, machines[name]) for name in ("n1", "n2", "n3")])
+        machine.start(peers=[moved.get(name, machines[name]) for name in ("n1", "n2", "n3")])
     return [*moved.values()]
 
 
@@ -51,33 +46,34 @@ def confirm(at, *names):
     return kvraft("--endpoints", endpoints, "member", "confirm-move", *names)
 
 
-@pytest.mark.slow
 def test_the_old_machine_forms_no_majority_with_a_lagging_member(machines):
-    n1, n2, old = machines.values()
+    n1, n2, old = machines
     (new,) = move(machines, "n3")
-    new.says("moved:")
-    machines.serve("n2")  # n2 refuses the old disk only once it has applied the move
+    new.logged("moved:")
+    machines.wait_ready(
+        machines.of("n2")
+    )  # n2 refuses the old disk only once it has applied the move
     n2.stop()
     with new.client() as kv:
         kv.put("k", "acknowledged")
-    machines.end()
+    machines.kill()
 
-    n2.start([n1, n2, old])
-    old.start([n1, n2, old])
-    until(lambda: "DISK_MISMATCH" in warnings(old), LIMIT_S)
+    n2.start()
+    old.start()
+    until(lambda: "DISK_MISMATCH" in warnings(old))
     with n2.client(2.0) as kv, pytest.raises(KvraftError):
         kv.get("k")
 
-    new.start([n1, n2, new])
+    new.start(peers=[n1, n2, new])
     with n2.client() as kv:
         assert kv.get("k").value == b"acknowledged"
 
 
 def test_a_move_without_a_quorum_waits_for_its_confirmation(machines):
-    n1, n2, _ = machines.values()
+    n1, n2, _ = machines
     n2.stop()
     (new,) = move(machines, "n3")
-    until(lambda: "MOVE_UNCONFIRMED" in warnings(new), LIMIT_S)
+    until(lambda: "MOVE_UNCONFIRMED" in warnings(new))
 
     absent = confirm([n1], "n3")
     assert (absent.exit_code, "no endpoint responds under that name" in absent.stderr) == (1, True)
@@ -90,16 +86,15 @@ def test_a_move_without_a_quorum_waits_for_its_confirmation(machines):
         assert confirmed.exit_code == 0, confirmed.stderr
     with n1.client() as kv:
         kv.put("k", "v")
-    new.says("moved:")
+    new.logged("moved:")
 
 
-@pytest.mark.slow
 def test_a_move_is_not_confirmed_while_the_old_machine_runs(machines):
-    n1, n2, old = machines.values()
+    n1, n2, old = machines
     copy = machines.add("copy", "n3")
     old.copy_to(copy)
-    copy.start([n1, n2, copy])
-    until(lambda: "DISK_MISMATCH" in warnings(copy), LIMIT_S)
+    copy.start(peers=[n1, n2, copy])
+    until(lambda: "DISK_MISMATCH" in warnings(copy))
     assert "MOVE_UNCONFIRMED" not in warnings(copy)
 
     both, alone = confirm([old, copy], "n3"), confirm([copy], "n3")
@@ -108,27 +103,25 @@ def test_a_move_is_not_confirmed_while_the_old_machine_runs(machines):
     assert both.exit_code == alone.exit_code == 1
 
 
-@pytest.mark.slow
 def test_a_whole_cluster_moves(machines):
     with machines["n1"].client() as kv:
         kv.put("k", "v")
     moved = move(machines, "n1", "n2", "n3")
-    until(lambda: all("MOVE_UNCONFIRMED" in warnings(each) for each in moved), LIMIT_S)
+    until(lambda: all("MOVE_UNCONFIRMED" in warnings(each) for each in moved))
 
     assert confirm(moved, "n1,n2", "n3").exit_code == 0
     for machine in moved:
-        machine.says("moved:")
+        machine.logged("moved:")
     with moved[2].client() as kv:
         assert kv.get("k").value == b"v"
 
 
-@pytest.mark.slow
 def test_renamed_directories_are_no_copies(machines):
-    for machine in machines.values():
+    for machine in machines:
         machine.stop()
         machine.data = machine.data.rename(machine.data.with_name("renamed"))
-    machines.begin()
-    assert not any("new disk ID" in machine.log for machine in machines.values())
+    machines.start()
+    assert not any("new disk ID" in machine.log for machine in machines)
 
 
 @contextmanager
@@ -143,7 +136,6 @@ def running(directory, nodes, port):
         kvraft("cluster", "stop", *options)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_copy_of_a_local_cluster_starts_unattended(tmp_path, nodes):
     source, copy, port = tmp_path / "source", tmp_path / "copy", free_base_port(nodes, PORT_STEP)

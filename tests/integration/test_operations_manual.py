@@ -7,16 +7,13 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import chdir, closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from forked_node import ForkedNode
-from patience import be_patient
-from released import environment_of
-from waiting import until
+from upgrades import VERSIONS, in_use
 
 from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.core.versions import NEWEST_VERSION
@@ -24,10 +21,9 @@ from kvraft.datadir.open_disk import STOPPED_ADVICE
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.segment import FORMAT, MARK
-from kvraft_chaos.machine import free_ports
-from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster
+from tests.harness.releases import LAST_RELEASE
+from tests.harness.waiting import LIMIT_S, be_patient, until
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
@@ -35,8 +31,6 @@ MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
 ELSEWHERE = {"Locks and contention", "Restoring the store of Patroni"}
 """Sections whose commands `test_readme.py` and `compat/test_manual.py` take."""
 PLAYED = set()
-LIMIT_S = 60.0
-"""For a node on a busy machine."""
 
 
 def shown(section, language="sh"):
@@ -93,20 +87,14 @@ def test_every_section_with_commands_has_a_test():
 class Site:
     """Machines 10.0.0.1 to 10.0.0.5, and a shell on each."""
 
-    def __init__(self, folder):
-        self.folder = folder
-        self.nodes = {}
-        self.old = {}
-        """The environments of machines with another release."""
-        numbers = "12345"
-        ports = iter(free_ports(2 * len(numbers)))
-        self.addresses = {
-            f"10.0.0.{number}:{port}": f"127.0.0.1:{next(ports)}"
-            for number in numbers
-            for port in (4379, 4380)
-        }
+    def __init__(self, cluster):
+        self.cluster, self.folder = cluster, cluster.folder
+        self.nodes = {number: cluster.add(number) for number in "12345"}
+        self.addresses = {}
+        for number, node in self.nodes.items():
+            self.addresses[f"10.0.0.{number}:4379"] = node.endpoint
+            self.addresses[f"10.0.0.{number}:4380"] = node.peer
         for number in "123":
-            self.settings(number).parent.mkdir()
             self.settings(number).write_text(self.here(SETTINGS, number))
             self.change(number, 'name = "n1"', f'name = "n{number}"')
             for port in (4379, 4380):
@@ -129,10 +117,10 @@ class Site:
         return self.folder / number / "kvraft.toml"
 
     def data(self, number):
-        return self.folder / number / "data"
+        return self.nodes[number].data
 
     def log(self, number):
-        return (self.folder / number / "log").read_text()
+        return self.nodes[number].log
 
     def change(self, number, old, new):
         """Edit the settings of a machine."""
@@ -167,78 +155,73 @@ class Site:
             if line.startswith("systemctl"):
                 {"stop": self.stop, "start": self.start}[line.split()[1]](number)
             elif line in INSTALL:
-                del self.old[number]
+                self.nodes[number].release = None
             else:
-                until(lambda line=line: self.run(line, number)[0] in (0, 2), LIMIT_S)
+                until(lambda line=line: self.run(line, number)[0] in (0, 2))
 
     def start(self, numbers="123", command=SERVE):
         for number in numbers:
-            words = [sys.executable, "-m", *shlex.split(self.here(command, number))]
-            environment = self.old.get(number)
-            run = ForkedNode if environment is None else subprocess.Popen
-            with (self.folder / number / "log").open("a") as log:
-                self.nodes[number] = run(words, cwd=self.folder, stderr=log, env=environment)
+            words = shlex.split(self.here(command, number))
+            assert words[:2] == ["kvraft", "serve"]
+            with chdir(self.folder):
+                self.nodes[number].run(*words[2:])
 
     def join(self, numbers):
         """Start new machines with the settings that the page shows for them."""
         for number in numbers:
             text = JOINING.replace("n4", f"n{number}").replace("10.0.0.4", f"10.0.0.{number}")
-            self.settings(number).parent.mkdir(exist_ok=True)
             self.settings(number).write_text(self.here(text, number))
             self.start(number)
 
     def begin(self, command="kvraft bootstrap"):
         """Begin the store, once all nodes have heard each other."""
         assert command in (*STATUS.splitlines(), BEGIN, WITH_TLS.replace("status", "bootstrap"))
-        until(lambda: self.run(command)[0] == 0, LIMIT_S)
+        until(lambda: self.run(command)[0] == 0)
         self.serves() if command in STATUS else None
 
     def stop(self, numbers="123", signal_number=signal.SIGTERM):
         for number in numbers:
             self.nodes[number].send_signal(signal_number)
         for number in numbers:
-            self.nodes.pop(number).wait(LIMIT_S)
+            self.nodes[number].exit_status()
 
     def serves(self, numbers="123"):
         """Wait for what `CAUGHT_UP` shows, without a process for each look."""
-        for number in numbers:
-            with Client(self.addresses[f"10.0.0.{number}:4379"], timeout=LIMIT_S) as kv:
-                kv.get("any-key")
+        self.cluster.wait_ready(self.nodes[number] for number in numbers)
 
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     be_patient(monkeypatch)  # several commands act on the status of every node
-    found = Site(tmp_path)
-    yield found
-    found.stop("".join(found.nodes), signal.SIGKILL)
+    with Cluster(tmp_path, 0) as cluster:
+        yield Site(cluster)
 
 
 def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     site.start("12")
-    until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"), LIMIT_S)
+    until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"))
     assert "n3 is not reachable" in site.run(STATUS)[1]
     site.begin(BEGIN)
     site.serves("12")
     site.done("kvraft put k v")
     site.start("3")
-    until(lambda: site.run(CAUGHT_UP.replace("0.1:", "0.3:"))[0] == 2, LIMIT_S)
+    until(lambda: site.run(CAUGHT_UP.replace("0.1:", "0.3:"))[0] == 2)
     site.stop("2")
     shutil.rmtree(site.data("2"))
     site.change("2", "data_dir", f"{NAMED}\ndata_dir")
     site.start("2", REJOIN)
-    until(lambda: "n2 is a full member again" in site.log("2"), LIMIT_S)
+    until(lambda: "n2 is a full member again" in site.log("2"))
     for number in "13":  # the settings as they should be from now on
         site.change(number, "data_dir", f"{NAMED}\ndata_dir")
         site.type(RESTART if number == "1" else REPLACE, number)
         site.serves(number)
-    until(lambda: "n3 is a full member again" in site.log("3"), LIMIT_S)
+    until(lambda: "n3 is a full member again" in site.log("3"))
     assert "v" in site.done("kvraft --cluster shop get k")
-    until((site.data("1") / "cluster").exists, LIMIT_S)  # all say the same now
+    until((site.data("1") / "cluster").exists)  # all say the same now
     site.stop("1")
     site.change("1", '"shop"', '"bank"')
     site.start("1")
-    until(lambda: "the cluster shop, but --cluster is" in site.log("1"), LIMIT_S)
+    until(lambda: "the cluster shop, but --cluster is" in site.log("1"))
 
 
 def contradict(data):
@@ -260,7 +243,7 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     site.stop("2")
     contradict(site.data("2"))
     site.start("2")
-    assert site.nodes["2"].wait(LIMIT_S) == 1
+    assert site.nodes["2"].exit_status() == 1
     assert STOPPED_ADVICE in site.log("2")
     for command in (SAVE_STOPPED, RESUME, SALVAGE):
         site.done(command, "2")
@@ -284,11 +267,11 @@ def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
     site.done(SAVE)
     site.stop("1")
     site.start("1")
-    assert site.nodes.pop("1").wait(LIMIT_S) == 1
+    assert site.nodes["1"].exit_status() == 1
     assert "start the node as before, with --single" in site.log("1")
     (site.data("1") / "identity").unlink()
     site.start("1", single)
-    assert site.nodes.pop("1").wait(LIMIT_S) == 1
+    assert site.nodes["1"].exit_status() == 1
     assert "no other node has this data" in site.log("1")
     shutil.rmtree(site.data("1"))
 
@@ -304,7 +287,7 @@ def put_for_good(site, numbers, *values):
         site.done(f"kvraft put {value} {value}-value")
     last = re.compile(f"{values[-1]}-value.*".encode() + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
     segments = [min((site.data(number) / "wal").iterdir()) for number in numbers]
-    until(lambda: all(last.search(each.read_bytes()) for each in segments), LIMIT_S)
+    until(lambda: all(last.search(each.read_bytes()) for each in segments))
 
 
 def rot(site, number, text):
@@ -326,12 +309,12 @@ def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
 
     site.start("2")
 
-    until(lambda: "damaged-1" in site.log("2"), LIMIT_S)
+    until(lambda: "damaged-1" in site.log("2"))
     site.serves()
     assert f"{stopped} is damaged" in site.log("2")
     assert b"?irst-value" in (site.data("2") / "damaged-1/wal" / stopped.name).read_bytes()
-    until(lambda: "damaged data was set aside" in site.run("kvraft status")[1], LIMIT_S)
-    until(lambda: REPAIRED in site.log("1"), LIMIT_S)
+    until(lambda: "damaged data was set aside" in site.run("kvraft status")[1])
+    until(lambda: REPAIRED in site.log("1"))
     assert f"{running} is damaged" in site.log("1")
     assert not running.exists()
     site.stop("1")
@@ -354,7 +337,7 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
     site.start()
 
     for number in "12":
-        assert site.nodes[number].wait(LIMIT_S) == 1
+        assert site.nodes[number].exit_status() == 1
         assert "the node cannot rejoin now, because n" in site.log(number)
         assert not (site.data(number) / "damaged-1").exists()
     site.stop()
@@ -383,14 +366,16 @@ FAILED = re.compile(r"entry (\d+) of term \d+ cannot be applied: ZeroDivisionErr
 
 def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     (site.folder / "sitecustomize.py").write_text(BUG)
-    with_bug = {**os.environ, "PYTHONPATH": str(site.folder)}
-    site.old = dict.fromkeys("123", with_bug)
+    site.cluster.allows_tracebacks = True
+    for node in site.cluster:
+        node.environment = {"PYTHONPATH": str(site.folder)}
     site.start()
     site.begin()
     site.done("kvraft put k v")
     assert site.run("kvraft put bad x --idempotency-key order-7")[0] != 0
-    until(lambda: sum(node.poll() == 1 for node in site.nodes.values()) == 2, LIMIT_S)
-    ended = [number for number, node in site.nodes.items() if node.poll() is not None]
+    until(lambda: len(site.cluster.running) == 1)
+    ended = [number for number in "123" if not site.nodes[number].is_running]
+    assert {site.nodes[number].exit_status() for number in ended} == {1}
     last, stopped = max((site.log(number).splitlines()[-1], number) for number in ended)  # by time
     index = FAILED.search(last)[1]
     assert "Traceback" in site.log(stopped)
@@ -404,10 +389,10 @@ def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     assert FAILED.search(told)[1] == index
     assert f"--before {index} FILE" in told
     assert f"from index {index} on" in site.done(SAVE_BEFORE.replace("1234", index), stopped)
-    site.stop("".join(site.nodes))
+    site.stop()
     for number in "123":
         shutil.rmtree(site.data(number))
-    site.old = {}
+        site.nodes[number].environment = {}
     site.start(command=RESTORE)
     site.serves()
     assert "v" in site.done("kvraft get k")
@@ -417,7 +402,7 @@ def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
 def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     site.start()
     site.begin()
-    until(lambda: site.addresses["10.0.0.1:4380"] in site.done(LIST), LIMIT_S)
+    until(lambda: site.addresses["10.0.0.1:4380"] in site.done(LIST))
     site.stop("1")
     site.done("kvraft put while n1-moves")
     shutil.copytree(site.settings("1").parent, site.folder / "4", dirs_exist_ok=True)
@@ -428,17 +413,17 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
 
     site.type(MOVE, "4")
 
-    until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST), LIMIT_S)
-    until(lambda: "moved:" in site.log("4"), LIMIT_S)
+    until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST))
+    until(lambda: "moved:" in site.log("4"))
     assert "confirmed" in site.done(CONFIRM_MOVE)  # a node that is not waiting accepts it too
     site.stop("3")
     site.done("kvraft put without n3")
-    until(lambda: "the cluster's member list, in which n1 is at" in site.log("2"), LIMIT_S)
+    until(lambda: "the cluster's member list, in which n1 is at" in site.log("2"))
 
 
 def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     site.start("1", SERVE_FIRST)
-    until(lambda: site.run(BEGIN_FIRST)[0] == 0, LIMIT_S)
+    until(lambda: site.run(BEGIN_FIRST)[0] == 0)
     site.done("kvraft put k v")
     site.join("2345")
     assert "n2 is a voter, n3 is a voter" in site.done(GROW_FIRST)
@@ -446,19 +431,19 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
 
     for line in SHRINK.splitlines():
         site.done(line)
-    assert [site.nodes.pop(number).wait(LIMIT_S) for number in "45"] == [4, 4]
+    assert [site.nodes[number].exit_status() for number in "45"] == [4, 4]
     site.start("4")
-    assert site.nodes.pop("4").wait(LIMIT_S) == 4
+    assert site.nodes["4"].exit_status() == 4
     assert "cannot start" in site.log("4")
     shutil.rmtree(site.data("4"))
     site.start("4")
     assert "n4 is a voter; n1 was removed" in site.done(REPLACE_MACHINE)
-    assert site.nodes.pop("1").wait(LIMIT_S) == 4
+    assert site.nodes["1"].exit_status() == 4
     site.serves("23")  # a node that has not applied the removal still lists n1
 
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
-    until(lambda: "n1 is waiting, because" in site.run("kvraft status")[1], LIMIT_S)
+    until(lambda: "n1 is waiting, because" in site.run("kvraft status")[1])
     assert "kvraft bootstrap" not in site.run("kvraft status")[1]
     status, told = site.run(BEGIN_FIRST)
     assert (status, "a cluster that does not include n1" in told) == (1, True), told
@@ -467,16 +452,21 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     assert "v" in site.done("kvraft get k")
 
 
-def test_a_cluster_of_the_first_release_is_upgraded(site, tmp_path):
-    site.old = dict.fromkeys("123", environment_of(tmp_path))
+@pytest.mark.parametrize("release", ["0.1", LAST_RELEASE])
+def test_a_cluster_of_a_release_is_upgraded(site, release):
     for number in "123":
-        site.change(number, "rejoin = true", "rejoin = false")  # its own manual added that later
+        site.nodes[number].release = release
+        if release == "0.1":  # it cannot bootstrap with this setting
+            site.change(number, "rejoin = true", "rejoin = false")
     site.start()
+    if release != "0.1":
+        site.begin()
+        until(lambda: in_use(site.nodes["1"]) == VERSIONS[release])
     site.serves()
     site.done("kvraft put k v")
     for number in "123":
         site.type(UPGRADE, number)
-    until(lambda: f"version in use: {NEWEST_VERSION}\n" in site.run("kvraft upgrade")[1], LIMIT_S)
+    until(lambda: f"version in use: {NEWEST_VERSION}\n" in site.run("kvraft upgrade")[1])
     assert "leases  50000" in site.done(LIMITS)
     assert "history_bytes  536870912" in site.done(LONG_HISTORY)
     assert "v" in site.done("kvraft get k")
@@ -489,7 +479,7 @@ def test_tls_with_the_certificates_that_the_page_makes(site):
         site.change(number, "[peers]", f"{lines}\n\n[peers]")
     site.start()
     site.begin(WITH_TLS.replace("status", "bootstrap"))
-    until(lambda: "leader" in site.run(WITH_TLS)[1], LIMIT_S)
+    until(lambda: "leader" in site.run(WITH_TLS)[1])
     assert "Socket closed" in site.run("kvraft status")[1], "without a certificate"
     site.done(EXPIRES)
 
@@ -499,7 +489,7 @@ def test_tls_with_the_certificates_that_the_page_makes(site):
     site.stop("1")
     site.change("1", 'peer_listen = "127.0.0.1', 'peer_listen = "127.1')
     site.start("1")
-    until(lambda: "no other machine can reach the peer port" in site.log("1"), LIMIT_S)
+    until(lambda: "no other machine can reach the peer port" in site.log("1"))
     assert site.run(EXPIRES)[0] == 1
 
 

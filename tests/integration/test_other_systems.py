@@ -17,10 +17,7 @@ from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("ps"), reason="macOS has ps, so the tests need it"),
-]
+pytestmark = pytest.mark.skipif(not shutil.which("ps"), reason="macOS has ps, so the tests need it")
 
 SYSTEMS = Path(__file__).resolve().parents[1] / "support/systems"
 LIMIT_S = 120

@@ -5,54 +5,44 @@ import subprocess
 import sys
 
 import pytest
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft.problems import DNS_CACHE
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
+from tests.harness.waiting import until
 
 
 def begin(machines):
     """Start the cluster, and wait for the upgrade that allows membership changes."""
-    machines.begin()
+    machines.start()
     with machines["n1"].client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+        until(lambda: all(each.peer_address for each in kv.members()))
 
 
 def add(kv, machine):
     kv.add_members({machine.name: machine.peer})
-    until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
+    until(lambda: not any(each.is_learner for each in kv.members()))
 
 
 def remove_and_wipe(kv, machine):
     kv.remove_member(machine.name)
-    assert machine.ended() == 4
+    assert machine.exit_status() == 4
     shutil.rmtree(machine.data)
 
 
 def test_a_former_machine_that_boots_first_and_empty_does_not_take_the_name(machines):
     begin(machines)
-    first = n1, n2, old = machines.of("n1 n2 n3")
+    n1, n2, old = machines.of("n1 n2 n3")
     new = machines.add("new", "n3")
     with n1.client() as kv:
         remove_and_wipe(kv, old)
         new.join(n1)
         add(kv, new)
         kv.put("k", "v")
-    machines.end()
+    machines.kill()
 
     for machine in (old, n1, n2):
-        machine.start(first, "--rejoin")
-    machines.serve("n1 n2")
-    old.says("refuses", f"the member list has n3 at {new.peer}", "kvraft member replace")
+        machine.start("--rejoin")
+    machines.wait_ready(machines.of("n1 n2"))
+    old.logged("refuses", f"the member list has n3 at {new.peer}", "kvraft member replace")
     n1.kill()
     new.join(n1)
 
@@ -63,20 +53,20 @@ def test_a_former_machine_that_boots_first_and_empty_does_not_take_the_name(mach
 
 def test_a_new_node_is_found_by_the_members_when_its_join_addresses_are_dead(machines):
     begin(machines)
-    n1, n2, _ = machines.values()
-    never, new = machines.add("never", "n5"), machines.add("n4", "n4")
+    n1, n2, _ = machines
+    never, new = machines.add("never", "n5"), machines.add("n4")
     with n2.client() as kv:
         remove_and_wipe(kv, n1)
-        n1.start(machines.of("n1 n2 n3"), "--rejoin")
+        n1.start("--rejoin")
         new.join(never, "--join", n1.peer)
         add(kv, new)
-    machines.serve("n4")
+    machines.wait_ready(machines.of("n4"))
 
 
 PODS = """
-import subprocess, sys, time
+import subprocess, sys
 from pathlib import Path
-from kvraft_client import Client
+from tests.harness.cluster import Cluster
 
 folder = Path(sys.argv[1])
 kvraft = [sys.executable, "-m", "kvraft"]
@@ -84,38 +74,25 @@ kvraft = [sys.executable, "-m", "kvraft"]
 def resolve(**hosts):
     (folder / "hosts").write_text("".join(f"{at} {name}.test\\n" for name, at in hosts.items()))
 
-def start(n, host):
-    return subprocess.Popen([
-        *kvraft, "serve", f"--name=n{n}", f"--data-dir={folder}/n{n}", "--rejoin",
-        "--peers=n1=n1.test:4011,n2=n2.test:4012,n3=n3.test:4013",
-        f"--peer-listen={host}:401{n}", f"--listen=127.0.0.1:400{n}",
-    ])
-
-def read(n):
-    with Client(f"127.0.0.1:400{n}", timeout=60) as kv:
-        kv.get("any")
-
 resolve(n1="127.0.0.1", n2="127.0.0.1")
-nodes = [start(1, "127.0.0.1"), start(2, "127.0.0.1"), start(3, "127.0.0.3")]
-try:
-    with Client("127.0.0.1:4001,127.0.0.1:4002,127.0.0.1:4003") as kv:
-        while any(each.error for each in kv.status()):
-            time.sleep(0.1)
-    words = [*kvraft, "bootstrap", "--endpoints=127.0.0.1:4001"]
+with Cluster(folder, options=["--rejoin"]) as cluster:
+    n1, _, n3 = cluster
+    for n, node in enumerate(cluster, 1):
+        node.peer, node.relay = f"127.0.0.1:401{n}", f"n{n}.test:401{n}"
+    n3.peer = "127.0.0.3:4013"
+    for node in cluster:
+        node.start()
+        node.logged("serving clients")
+    words = [*kvraft, "bootstrap", "--endpoints", n1.endpoint]
     with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as bootstrap:
         print(bootstrap.stderr.readline())
         resolve(n1="127.0.0.1", n2="127.0.0.1", n3="127.0.0.3")
     assert bootstrap.returncode == 0
-    read(3)
+    cluster.wait_ready()
 
-    nodes[2].kill()
-    nodes[2].wait()
-    nodes[2] = start(3, "127.0.0.1")  # the name keeps resolving to the old address
-    read(3)
-finally:
-    for node in nodes:
-        node.kill()
-        node.wait()
+    n3.kill()
+    n3.peer = "127.0.0.1:4013"  # the name keeps resolving to the old address
+    cluster.start()
 """
 
 

@@ -2,16 +2,8 @@
 
 import pytest
 import trustme
-from machines import Machines
 
 OPTIONAL = "--peer-tls-optional"
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
 
 
 @pytest.fixture
@@ -31,19 +23,18 @@ def test_a_node_with_a_certificate_of_another_authority_logs_the_reason(
 ):
     machine = machines["n1"]
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca")
-    machine.start(list(machines.values()), *secured)
-    machine.says("WARNING", "reject this node's TLS certificate", "unable to get local issuer")
+    machine.start(*secured)
+    machine.logged("WARNING", "reject this node's TLS certificate", "unable to get local issuer")
 
 
-@pytest.mark.slow
 def test_a_cluster_serves_while_tls_between_its_nodes_is_switched_on(machines, secured):
-    machines.begin()
+    machines.start()
     written = 0
     for flags in ([*secured, OPTIONAL], secured):
-        for machine in machines.values():
+        for machine in machines:
             machine.stop()
-            machine.start(list(machines.values()), *flags)
-            machines.serve()
+            machine.start(*flags)
+            machines.wait_ready()
             with machine.client() as kv:
                 written += 1
                 assert kv.put("restarts", str(written)).version == written

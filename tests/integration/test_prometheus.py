@@ -15,24 +15,15 @@ from pathlib import Path
 import pytest
 import trustme
 import yaml
-from machines import Machines
-from processes import kill
-from waiting import until
 
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
-from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
 from kvraft.frontends.http.metrics import METRICS, PREFIX
-from kvraft_chaos.machine import free_base_port, free_ports
+from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import LIMIT_S, until
 
 ROOT = Path(__file__).resolve().parents[2]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()
-LIMIT_S = 60.0
-"""For a busy machine."""
 
 needs_prometheus = pytest.mark.skipif(
     not (shutil.which("prometheus") and shutil.which("promtool")),
@@ -41,23 +32,14 @@ needs_prometheus = pytest.mark.skipif(
 
 
 @pytest.fixture(scope="module")
-def observed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def observed(tmp_path_factory):
     """Three running nodes that serve HTTP, and have made a write."""
-    directory = tmp_path_factory.mktemp("observed") / ".kvraft"
-    cluster = local_cluster.describe(directory, 3, free_base_port(3, PORT_STEP))
-    try:
-        wait_until_ready(cluster, local_cluster.start(cluster, http=True))
-        with Client(",".join(node.endpoint for node in cluster.nodes)) as client:
+    with Cluster(
+        tmp_path_factory.mktemp("nodes"), http=True, options=["--rejoin=false"]
+    ) as cluster:
+        with cluster.start().client() as client:
             client.put("a", b"1")
         yield cluster
-    finally:
-        local_cluster.stop(list(cluster.nodes))
-
-
-def leader_of(cluster: LocalCluster) -> LocalNode:
-    with Client(cluster.nodes[0].endpoint) as client:
-        name = until(lambda: client.status()[0].leader, LIMIT_S)
-    return next(node for node in cluster.nodes if node.name == name)
 
 
 def fetch(address: str, path: str) -> str:
@@ -65,7 +47,7 @@ def fetch(address: str, path: str) -> str:
         return answer.read().decode()
 
 
-def sample_of(node: LocalNode, name: str) -> float:
+def sample_of(node: Node, name: str) -> float:
     (value,) = re.findall(rf"^kvraft_{name} (\S+)$", fetch(node.http, "/metrics"), re.MULTILINE)
     return float(value)
 
@@ -78,7 +60,7 @@ def hasty_rules() -> str:
     return hasty
 
 
-def configuration(cluster: LocalCluster) -> str:
+def configuration(cluster: Cluster) -> str:
     """Return what the manual shows, for this cluster and in a hurry."""
     (shown,) = re.findall(r"^```yaml\n(rule_files.*?)^```", MANUAL, re.MULTILINE | re.DOTALL)
     for number, node in enumerate(cluster.nodes, 1):
@@ -90,7 +72,7 @@ def configuration(cluster: LocalCluster) -> str:
 
 
 @pytest.fixture
-def prometheus(observed: LocalCluster, tmp_path: Path) -> Iterator[str]:
+def prometheus(observed: Cluster, tmp_path: Path) -> Iterator[str]:
     """Prometheus, set up as the manual says; returns its address."""
     (port,) = free_ports(1)
     (tmp_path / "alerts.yml").write_text(hasty_rules())
@@ -126,7 +108,7 @@ def firing(address: str) -> dict[str, dict[str, str]]:
 
 
 @needs_prometheus
-def test_promtool_finds_no_fault_in_the_metrics_of_a_node(observed: LocalCluster) -> None:
+def test_promtool_finds_no_fault_in_the_metrics_of_a_node(observed: Cluster) -> None:
     for node in observed.nodes:
         text = fetch(node.http, "/metrics")
         run = subprocess.run(
@@ -143,7 +125,7 @@ def test_promtool_finds_no_fault_in_the_metrics_of_a_node(observed: LocalCluster
         assert ours == {f"{PREFIX}{metric.name}" for metric in METRICS}
 
 
-def test_writes_and_backups_appear_in_the_metrics(observed: LocalCluster, tmp_path: Path) -> None:
+def test_writes_and_backups_appear_in_the_metrics(observed: Cluster, tmp_path: Path) -> None:
     """Tests the metrics that need a real node: disk, peers and event loop."""
     # Only the node that proposed an entry times its commit, and another node may lead by now.
     proposers = [node for node in observed.nodes if sample_of(node, "commit_seconds_count") >= 1]
@@ -153,17 +135,17 @@ def test_writes_and_backups_appear_in_the_metrics(observed: LocalCluster, tmp_pa
     assert sample("leader_changes_total") >= 1
     assert sample("fsync_seconds_count") >= 1
     assert sample("disk_free_bytes") > 0
-    until(lambda: 0 < sample("loop_busy_ratio") <= 1, LIMIT_S)
+    until(lambda: 0 < sample("loop_busy_ratio") <= 1)
 
     assert sample("last_backup_timestamp_seconds") == 0
     begun = int(time.time())
     with Client(proposers[0].endpoint, timeout=LIMIT_S) as client:
         client.snapshot(tmp_path / "backup")
-    until(lambda: sample("last_backup_timestamp_seconds") >= begun, LIMIT_S)
-    until(lambda: sample("last_snapshot_timestamp_seconds") >= begun, LIMIT_S)
+    until(lambda: sample("last_backup_timestamp_seconds") >= begun)
+    until(lambda: sample("last_snapshot_timestamp_seconds") >= begun)
 
 
-def test_a_node_without_a_majority_reports_when_certificates_end(tmp_path: Path) -> None:
+def test_a_node_without_a_majority_reports_when_certificates_end(machines, tmp_path) -> None:
     """It needs no majority for that, and demands a certificate here too."""
     authority, trusted = trustme.CA(), ssl.create_default_context()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -173,35 +155,29 @@ def test_a_node_without_a_majority_reports_when_certificates_end(tmp_path: Path)
     files = {name: str(tmp_path / f"{name}.pem") for name in ("ca", "cert", "key")}
     flags = [word for name, path in files.items() for word in (f"--client-tls-{name}", path)]
     authority.configure_trust(trusted)
-    machines = Machines(tmp_path, "n1 n2 n3")
-    (port,) = free_ports(1)
-    address = f"127.0.0.1:{port}"
-    try:
-        node = machines["n1"]
-        node.start(list(machines.values()), "--http-listen", address, *flags)
-        node.says("serving HTTP")
-        with pytest.raises(OSError, match=r"(?i)certificate required|reset|closed"):
-            urllib.request.urlopen(f"https://{address}/metrics", context=trusted).read()
-        trusted.load_cert_chain(files["cert"], files["key"])
-        with urllib.request.urlopen(f"https://{address}/metrics", context=trusted) as answer:
-            text = answer.read().decode()
-    finally:
-        machines.end()
+    node = machines["n1"]
+    address = node.http
+    node.start("--http-listen", address, *flags)
+    node.logged("serving HTTP")
+    with pytest.raises(OSError, match=r"(?i)certificate required|reset|closed"):
+        urllib.request.urlopen(f"https://{address}/metrics", context=trusted).read()
+    trusted.load_cert_chain(files["cert"], files["key"])
+    with urllib.request.urlopen(f"https://{address}/metrics", context=trusted) as answer:
+        text = answer.read().decode()
 
     assert 'kvraft_certificate_expires_timestamp_seconds{use="client"} 2.2090752e+09' in text
     assert "kvraft_has_leader 0.0" in text
 
 
 @needs_prometheus
-@pytest.mark.timeout(300)
-def test_an_alert_names_the_dead_node(observed: LocalCluster, prometheus: str) -> None:
+def test_an_alert_names_the_dead_node(observed: Cluster, prometheus: str) -> None:
     """This must be the last test, because only two nodes are left."""
-    leader = leader_of(observed)
+    leader = observed.leader()
     victim = next(node for node in observed.nodes if node != leader)
     healthy = dict.fromkeys((node.http for node in observed.nodes), "up")
-    until(lambda: targets(prometheus) == healthy, LIMIT_S)
+    until(lambda: targets(prometheus) == healthy)
     query = "/api/v1/query?query=min(kvraft_peer_connected)"
-    until(lambda: json.loads(fetch(prometheus, query))["data"]["result"], LIMIT_S)
+    until(lambda: json.loads(fetch(prometheus, query))["data"]["result"])
     assert "KvraftPeerDown" not in firing(prometheus)
 
     def peer_down_with_a_quorum() -> dict[str, str] | None:
@@ -210,6 +186,6 @@ def test_an_alert_names_the_dead_node(observed: LocalCluster, prometheus: str) -
         lacks_quorum = {"KvraftNoLeader", "KvraftQuorumLost"} & alerts.keys()
         return None if lacks_quorum else alerts.get("KvraftPeerDown")
 
-    kill([victim])
+    victim.kill()
 
-    assert until(peer_down_with_a_quorum, LIMIT_S)["peer"] == victim.name
+    assert until(peer_down_with_a_quorum)["peer"] == victim.name

@@ -29,7 +29,6 @@ HEADINGS = ["Stored as", "Owner", "Expires", "After a failure", "Guarantees", "N
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-@pytest.mark.slow
 def test_an_example_runs_and_ends(name, module_cluster, monkeypatch, capsys):
     monkeypatch.setenv("KVRAFT_ENDPOINTS", module_cluster.endpoints)
     shown = re.search(r"^```text\n(.*?)^```$", page(name), flags=re.MULTILINE | re.DOTALL)

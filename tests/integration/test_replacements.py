@@ -5,32 +5,21 @@ import subprocess
 import sys
 
 import pytest
-from machines import LIMIT_S, Machines
-from released import environment_of
 from typer.testing import CliRunner
-from waiting import until
 
 from kvraft.cli.app import app
 from kvraft.core.versions import NEWEST_VERSION
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
+from tests.harness.waiting import LIMIT_S, until
 
 
 def begin(machines, version=NEWEST_VERSION):
     """Start the cluster, and return a fourth machine with its argument for `kvraft member`."""
-    machines.begin("--rejoin", "false")
-    for machine in machines.values():
+    machines.start("--rejoin", "false")
+    for machine in machines:
         with machine.client() as kv:
-            until(lambda: kv.status()[0].command_version == version, LIMIT_S)
-            until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
-    new = machines.add("n4", "n4")
+            until(lambda: kv.status()[0].command_version == version)
+            until(lambda: all(each.peer_address for each in kv.members()))
+    new = machines.add("n4")
     return new, f"n4={new.peer}"
 
 
@@ -50,11 +39,11 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     new, n4 = begin(machines)
     n1, n2, n3 = machines.of("n1 n2 n3")
     n3.kill()
-    until(lambda: listed(n1)["n3"]["reachable"] is False, LIMIT_S)
+    until(lambda: listed(n1)["n3"]["reachable"] is False)
 
     # A follower that delays one heartbeat response counts as unreachable, and may be replaced.
     with n1.client() as kv:
-        (leader,) = until(lambda: {kv.status()[0].leader} & {"n1", "n2"}, LIMIT_S)
+        (leader,) = until(lambda: {kv.status()[0].leader} & {"n1", "n2"})
     wrong = member(n1, "replace", leader, n4)
     assert (wrong.exit_code, "--force" in wrong.stderr) == (1, True)
     left = member(n1, "replace", "n3", n4, "--wait", "0")
@@ -62,14 +51,14 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     rival = member(n2, "replace", "n3", "n5=127.0.0.1:1")
     assert (rival.exit_code, "being replaced by n4" in rival.stderr) == (1, True)
     for machine in (n1, n2):  # one of them is a follower
-        until(lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]), LIMIT_S)
+        until(lambda at=machine: "cannot reach n4" in str(listed(at)["n4"]["waits_for"]))
     both = ",".join(each.endpoint for each in (n1, n2))
     status = ["status", "--endpoints", both, "--timeout", str(LIMIT_S)]
     told = CliRunner().invoke(app, status).stderr.splitlines()
     assert len([line for line in told if "warning" in line and "n4" in line]) == 1, told
 
     new.join(n1)
-    until(lambda: roles(n1) == dict.fromkeys(("n1", "n2", "n4"), "voter"), LIMIT_S)
+    until(lambda: roles(n1) == dict.fromkeys(("n1", "n2", "n4"), "voter"))
     assert member(n2, "replace", "n3", n4).stdout == "n4 is a voter; n3 was already removed\n"
     assert member(n2, "remove", "n3").stdout == "n3 was already removed\n"
     assert member(n2, "replace", "n33", n4).exit_code == member(n2, "remove", "n33").exit_code == 1
@@ -79,7 +68,7 @@ def test_two_commands_at_once_replace_their_only_endpoint(machines):
     new, n4 = begin(machines)
     n1 = machines["n1"]
     with n1.client() as kv:
-        until(lambda: all(each.endpoint for each in kv.members()), LIMIT_S)
+        until(lambda: all(each.endpoint for each in kv.members()))
     words = [sys.executable, "-m", "kvraft", "member", "replace", "n1", n4, "--wait", "60"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     commands = [subprocess.Popen([*words, "--endpoints", n1.endpoint], **pipes) for _ in range(2)]
@@ -93,7 +82,7 @@ def test_two_commands_at_once_replace_their_only_endpoint(machines):
             each.kill()
 
     assert [out for out, _ in results] == ["n4 is a voter; n1 was removed\n"] * 2, results
-    assert n1.ended() == 4
+    assert n1.exit_status() == 4
 
 
 def test_a_name_is_reused_while_its_old_node_runs(machines):
@@ -104,25 +93,24 @@ def test_a_name_is_reused_while_its_old_node_runs(machines):
     new.join(n1)
 
     assert member(n1, "replace", "n3", f"n3={new.peer}", "--wait", "60").exit_code == 0
-    assert (listed(n1)["n3"]["peer_address"], old.ended()) == (new.peer, 4)
+    assert (listed(n1)["n3"]["peer_address"], old.exit_status()) == (new.peer, 4)
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"], ids=["new leader", "old leader"])
-def test_a_cluster_with_release_0_3_removes_the_dead_member_first(machines, tmp_path, leader):
-    old = environment_of(tmp_path, "0.3")
-    n1, n2, n3 = machines.values()
-    n2.environment = old
+def test_a_cluster_with_release_0_3_removes_the_dead_member_first(machines, leader):
+    n1, n2, n3 = machines
+    n2.release = "0.3"
     new, n4 = begin(machines, 4)
     everywhere = ",".join(each.endpoint for each in (n1, n2, n3))
     assert CliRunner().invoke(app, ["transfer", leader, "--endpoints", everywhere]).exit_code == 0
     n3.kill()
-    until(lambda: listed(n1)["n3"]["reachable"] is False, LIMIT_S)
+    until(lambda: listed(n1)["n3"]["reachable"] is False)
 
     assert "--force" in member(n1, "replace", "n2", n4).stderr
     assert member(n1, "replace", "n3", n4, "--wait", "0").exit_code == 1
     assert roles(n1) == {"n1": "voter", "n2": "voter", "n4": "learner"}
 
-    new.environment = old
+    new.release = "0.3"
     new.join(n1)
     assert member(n1, "replace", "n3", n4, "--wait", "60").exit_code == 0
     assert member(n1, "remove", "n4", "--force").exit_code == 0

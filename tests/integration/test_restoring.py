@@ -4,7 +4,7 @@ import pytest
 from command_line import kvraft
 from core_states import MEMBERS, bootstrapped
 from core_states import apply as applied
-from processes import kill, start
+from dev_clusters import kill, start
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError
@@ -41,52 +41,52 @@ def command(cluster, *words):
     return kvraft("cluster", "start", *where, *words)
 
 
-def test_an_interrupted_restore_is_finished_by_the_next_start(idle_cluster, backup):
-    kill(local_cluster.restore(idle_cluster, backup))  # long before they have read it
-    begun = command(idle_cluster)
+def test_an_interrupted_restore_is_finished_by_the_next_start(dev_cluster, backup):
+    kill(local_cluster.restore(dev_cluster, backup))  # long before they have read it
+    begun = command(dev_cluster)
 
     assert f"resuming the unfinished restore from {backup}" in begun.stderr
     assert begun.exit_code == 0, begun.stderr
-    assert count(idle_cluster) == KEYS
-    local_cluster.stop(list(idle_cluster.nodes))
+    assert count(dev_cluster) == KEYS
+    local_cluster.stop(list(dev_cluster.nodes))
     backup.unlink()
-    start(idle_cluster)
-    assert count(idle_cluster) == KEYS
+    start(dev_cluster)
+    assert count(dev_cluster) == KEYS
 
 
-def test_a_missing_backup_is_named_and_no_empty_store_begins(idle_cluster, backup):
-    idle_cluster.directory.mkdir()
+def test_a_missing_backup_is_named_and_no_empty_store_begins(dev_cluster, backup):
+    dev_cluster.directory.mkdir()
     local_cluster.remember_restore(
-        idle_cluster.directory, backup
+        dev_cluster.directory, backup
     )  # as if all had been killed at once
     backup.unlink()
     with pytest.raises(ClusterError, match=f"restore, because {backup} is missing"):
-        local_cluster.start(idle_cluster)
-    assert [node.pid() for node in idle_cluster.nodes] == [None] * len(MEMBERS)
+        local_cluster.start(dev_cluster)
+    assert [node.pid() for node in dev_cluster.nodes] == [None] * len(MEMBERS)
 
 
-def test_a_node_killed_between_its_snapshot_and_its_identity_is_restored(idle_cluster, backup):
-    node = idle_cluster.nodes[0]
+def test_a_node_killed_between_its_snapshot_and_its_identity_is_restored(dev_cluster, backup):
+    node = dev_cluster.nodes[0]
     data = str(node.data)
     directory = DataDirectory.open(OsDisk(), data, node.name, rejoin=False, new_disk_id=5)
     writer = SnapshotStore.open(OsDisk(), directory.snapshot_path).create(2, 0, b"")
     writer.write(b"what was copied")
     writer.commit()
     directory.close()
-    local_cluster.remember_restore(idle_cluster.directory, backup)
-    start(idle_cluster)
+    local_cluster.remember_restore(dev_cluster.directory, backup)
+    start(dev_cluster)
 
-    assert count(idle_cluster) == KEYS
+    assert count(dev_cluster) == KEYS
 
 
-def test_a_good_backup_is_accepted_after_an_unreadable_one(idle_cluster, backup, tmp_path):
+def test_a_good_backup_is_accepted_after_an_unreadable_one(dev_cluster, backup, tmp_path):
     rubbish = tmp_path / "rubbish"
     rubbish.write_bytes(b"no backup")
-    refused = command(idle_cluster, "--restore", str(rubbish))
-    begun = command(idle_cluster, "--restore", str(backup))
+    refused = command(dev_cluster, "--restore", str(rubbish))
+    begun = command(dev_cluster, "--restore", str(backup))
 
     assert (refused.exit_code, "use another backup" in refused.stderr) == (1, True)
     assert begun.exit_code == 0, begun.stderr
-    assert count(idle_cluster) == KEYS
-    again = command(idle_cluster, "--restore", str(backup))
+    assert count(dev_cluster) == KEYS
+    again = command(dev_cluster, "--restore", str(backup))
     assert "already exists" in again.stderr

@@ -1,84 +1,44 @@
 """Released nodes run beside those of this version, and are replaced one at a time under load."""
 
 import pytest
-from machines import LIMIT_S, Machine, Machines
-from patience import be_patient
-from released import environment_of
 from traffic import Traffic
-from waiting import until
+from upgrades import VERSIONS, in_use, install
 
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.node.server import REMOVED_STATUS
 from kvraft_client import Client, NotApplied, UpgradePending, actions
+from tests.harness.cluster import Cluster, Node
+from tests.harness.releases import LAST_RELEASE
+from tests.harness.waiting import LIMIT_S, be_patient, until
 
 SWITCHED_WITHIN_S = 30.0
 """After the last node has started. It takes two seconds; a busy machine may take longer."""
 
 
-@pytest.fixture(scope="module")
-def first_release(tmp_path_factory):
-    """The environment of its nodes. They ignore the cluster's name, which all newer ones take."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("KVRAFT_CLUSTER", "shop")
-        yield environment_of(tmp_path_factory.mktemp("released"))
-
-
 @pytest.fixture
-def machines(tmp_path, first_release):
-    """Three nodes of the first release."""
-    found = Machines(tmp_path, "n1 n2 n3")
-    for machine in found.values():
-        machine.environment = first_release
-    found.begin()
-    yield found
-    found.end()
-
-
-def leader_of(machines: Machines) -> Machine:
-    def known() -> Machine | None:
-        for machine in machines.values():
-            with machine.client(5.0) as kv:
-                (status,) = kv.status()
-                if status.leader in machines and status.quorum_reachable:
-                    return machines[status.leader]
-        return None
-
-    return until(known, LIMIT_S)
-
-
-def replace(machines: Machines, machine: Machine, environment: dict[str, str] | None) -> None:
-    """Stop a node, and start its disk with other code."""
-    machine.stop()
-    machine.environment = environment
-    machine.start(list(machines.values()))
-    machines.serve(machine.name)
-
-
-def in_use(machine: Machine) -> int | None:
-    with machine.client() as kv:
-        return kv.status(timeout=LIMIT_S)[0].command_version
+def machines(tmp_path):
+    """Three nodes of the first release. They ignore the cluster's name, which newer ones take."""
+    with Cluster(tmp_path, release="0.1", environment={"KVRAFT_CLUSTER": "shop"}) as cluster:
+        cluster.release = None  # new machines get this code
+        yield cluster.start()
 
 
 @pytest.mark.parametrize("turn", [0, 2], ids=["leader first", "leader last"])
-@pytest.mark.slow
-def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, turn):
-    traffic = Traffic(",".join(machine.endpoint for machine in machines.values()))
-    leader = leader_of(machines)
-    order = [machine for machine in machines.values() if machine is not leader]
+def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, turn):
+    traffic = Traffic(machines.endpoints)
+    leader = machines.leader()
+    order = [machine for machine in machines if machine is not leader]
     order.insert(turn, leader)
     for machine in order[:2]:
-        replace(machines, machine, None)
+        install(None, machine)
         assert in_use(machine) == 2
         with machine.client() as kv, pytest.raises(UpgradePending, match=order[2].name):
             kv.set_limits({"leases": 30_000})
-    replace(machines, order[0], first_release)  # it can go back until the switch
-    replace(machines, order[0], None)
-    leader_of(machines).kill()
-    for machine in order:
-        if machine.process is not None and machine.process.poll() is not None:
-            machine.start(list(machines.values()))
-    machines.serve()
-    replace(machines, order[2], None)
+    install("0.1", order[0])  # it can go back until the switch
+    install(None, order[0])
+    machines.leader().kill()
+    machines.start()
+    install(None, order[2])
     until(lambda: {in_use(each) for each in order} == {NEWEST_VERSION}, SWITCHED_WITHIN_S)
     until(lambda: all((each.data / "cluster").exists() for each in order), SWITCHED_WITHIN_S)
     with order[0].client() as kv:
@@ -86,27 +46,26 @@ def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, t
         traffic.judge(kv)
 
 
-@pytest.mark.slow
 def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
     """The leader renews versions in the member table, and must not bring the old disk back."""
     with machines["n1"].client() as kv:
         kv.put("k", "v")
     for name in ("n1", "n2"):
-        replace(machines, machines[name], None)
+        install(None, machines[name])
     with machines["n1"].client() as kv, pytest.raises(UpgradePending, match="n3 runs kvraft"):
         kv.add_members({"n4": "127.0.0.1:1"})
     lost = machines["n3"]
     lost.stop()
     lost.data.rename(lost.data.with_name("lost"))
-    lost.environment = None
-    lost.start(list(machines.values()), "--rejoin")
-    lost.says("rejoined")
+    lost.release = None
+    lost.start("--rejoin")
+    lost.logged("rejoined")
     newest = {NEWEST_VERSION}
-    until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
+    until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
     with lost.client() as kv:
         assert kv.get("k").value == b"v"
-        until(lambda: kv.status()[0].role in ("leader", "follower"), LIMIT_S)
-        new = machines.add("n4", "n4")
+        until(lambda: kv.status()[0].role in ("leader", "follower"))
+        new = machines.add("n4")
         new.join(lost)
         kv.add_members({"n4": new.peer})
     with new.client() as kv:  # it reads the log of the first release
@@ -119,20 +78,17 @@ def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
 @pytest.fixture
 def mixed(tmp_path):
     """`mixed(release, names)` starts three nodes, of which these run the release."""
-    found = Machines(tmp_path, "n1 n2 n3")
 
-    def start(release: str, names: str) -> Machines:
-        environment = environment_of(tmp_path, release)
-        for machine in found.of(names):
-            machine.environment = environment
-        found.begin()
-        return found
+    def start(release: str, names: str) -> Cluster:
+        for machine in cluster.of(names):
+            machine.release = release
+        return cluster.start()
 
-    yield start
-    found.end()
+    with Cluster(tmp_path) as cluster:
+        yield start
 
 
-def code_of_rejoin_warning(machine: Machine, peer: str) -> str:
+def code_of_rejoin_warning(machine: Node, peer: str) -> str:
     """Wait until a node has a peer's warning about `rejoin`, as a whole text; return its code."""
 
     def codes() -> list[str]:
@@ -141,7 +97,7 @@ def code_of_rejoin_warning(machine: Machine, peer: str) -> str:
         told = [it for each in status.peers if each.name == peer for it in each.warnings]
         return [it.code for it in told if it.fact.startswith("the settings do not have rejoin")]
 
-    return until(codes, LIMIT_S)[0]
+    return until(codes)[0]
 
 
 def refuse_writes(kv: Client, mark: str) -> None:
@@ -160,11 +116,10 @@ def refuse_writes(kv: Client, mark: str) -> None:
             assert refused.value.replayed is is_repeated
 
 
-@pytest.mark.parametrize("release", ["0.2", "0.3"])
-@pytest.mark.slow
+@pytest.mark.parametrize("release", ["0.2", "0.3", LAST_RELEASE])
 def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release, monkeypatch):
     machines = mixed(release, "n2 n3")
-    traffic = Traffic(",".join(machine.endpoint for machine in machines.values()), pause_s=0.2)
+    traffic = Traffic(machines.endpoints, pause_s=0.2)
     try:
         for machine in machines.of("n1 n2"):  # each version answers, and all three apply
             with machine.client() as kv, monkeypatch.context() as patch:
@@ -176,35 +131,34 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
             with machines["n1"].client() as kv, pytest.raises(UpgradePending):
                 kv.remove_member("n3")
         for machine in machines.of("n2 n3"):
-            replace(machines, machine, None)
+            install(None, machine)
         newest = {NEWEST_VERSION}
-        until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
+        until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
     finally:
         traffic.end()
     with machines["n3"].client() as kv:
         traffic.judge(kv)
 
 
-@pytest.mark.slow
-def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed):
-    machines, version = mixed("0.3", "n1 n2 n3"), 4
-    old = machines["n1"].environment
-    until(lambda: {in_use(each) for each in machines.values()} == {version}, LIMIT_S)
-    endpoints = ",".join(machine.endpoint for machine in machines.values())
+@pytest.mark.parametrize("old", ["0.3", LAST_RELEASE])
+def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, old):
+    machines, version = mixed(old, "n1 n2 n3"), VERSIONS[old]
+    until(lambda: {in_use(each) for each in machines} == {version})
+    endpoints = machines.endpoints
     traffic = Traffic(endpoints, pause_s=0.2)
     try:
-        replace(machines, machines["n1"], None)
+        install(None, machines["n1"])
         with Client(endpoints, timeout=LIMIT_S) as kv:
             kv.transfer_leadership("n1")
             kv.hold_upgrade(hold=True)
-            for environment, names in ((None, "n2 n3"), (old, "n1 n2 n3"), (None, "n1 n2 n3")):
+            for release, names in ((None, "n2 n3"), (old, "n1 n2 n3"), (None, "n1 n2 n3")):
                 for machine in machines.of(names):
-                    replace(machines, machine, environment)
-                assert {in_use(each) for each in machines.values()} == {version}
+                    install(release, machine)
+                assert {in_use(each) for each in machines} == {version}
                 assert kv.state_hash().is_equal
             kv.hold_upgrade(hold=False)
         newest = {NEWEST_VERSION}
-        until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
+        until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
     finally:
         traffic.end()
     with machines["n3"].client() as kv:
@@ -212,20 +166,19 @@ def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed):
 
 
 @pytest.mark.parametrize("old", ["n3", "n1 n2"], ids=["an old node", "a new node"])
-@pytest.mark.slow
 def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
     machines = mixed("0.3", old)
     member, removed = machines.of("n1 n3")
-    until(lambda: {in_use(each) for each in machines.values()} == {4}, LIMIT_S)
+    until(lambda: {in_use(each) for each in machines} == {4})
     assert code_of_rejoin_warning(member, "n3") == "UNSPECIFIED"
     assert code_of_rejoin_warning(removed, "n1") == "UNSPECIFIED"
-    if member.environment is None:
+    if member.release is None:
         assert code_of_rejoin_warning(member, "n2") == "REJOIN_UNSET"
 
     with member.client() as kv:
         kv.remove_member("n3")
-    assert removed.ended() == REMOVED_STATUS
+    assert removed.exit_status() == REMOVED_STATUS
 
     removed.data.rename(removed.data.with_name("removed"))
     removed.join(member)
-    removed.says("n3 waits to be added")
+    removed.logged("n3 waits to be added")

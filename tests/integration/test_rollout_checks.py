@@ -8,20 +8,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 import trustme
 from command_line import kvraft
-from waiting import until
 
-from kvraft.cli.admin import local_cluster, operate
+from kvraft.cli.admin import operate
 from kvraft_client import Client
 from kvraft_client.testing import LocalCluster
-
-pytestmark = pytest.mark.slow
+from tests.harness.waiting import LIMIT_S, until
 
 SCRIPT = (Path(__file__).resolve().parents[2] / "deploy/rollout.sh").read_text()
 (MISSING_VOTERS,) = re.findall(r"<<'END' \|\| true\n(.*?)^END$", SCRIPT, re.MULTILINE | re.DOTALL)
-TIMEOUT_S = 60.0
 
 
 def test_the_checks_fail_while_a_member_is_down_or_outdated(cluster, monkeypatch):
@@ -39,7 +35,7 @@ def test_the_checks_fail_while_a_member_is_down_or_outdated(cluster, monkeypatch
         f"{node.name} runs X not 10.0.0" for node in cluster.nodes
     ]
 
-    local_cluster.stop([cluster.nodes[2]])
+    cluster.nodes[2].stop()
     waited, checked = run("status --wait 0"), run("upgrade --check")
     assert (waited.exit_code, checked.exit_code, run("upgrade").exit_code) == (1, 1, 0)
     assert "do not respond, or have no data: n3" in waited.stderr
@@ -51,9 +47,9 @@ def test_the_rollout_script_goes_on_while_only_some_nodes_have_client_tls(cluste
     ca, (first, second, third) = trustme.CA(), cluster.nodes
     ca.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
     ca.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem := tmp_path / "pem")
-    local_cluster.stop([first])
+    first.stop()
     tls = ("--client-tls-auth=none", f"--client-tls-cert={pem}", f"--client-tls-key={pem}")
-    local_cluster.start(cluster, tls)
+    first.start(*tls)
 
     def missing(node, **variables):
         command = [sys.executable, "-c", MISSING_VOTERS, "n2", "n1", "n2", "n3"]
@@ -61,9 +57,9 @@ def test_the_rollout_script_goes_on_while_only_some_nodes_have_client_tls(cluste
         done = subprocess.run(command, env=pod, capture_output=True, text=True, check=False)
         return done.stdout + done.stderr
 
-    until(lambda: missing(first, KVRAFT_TLS_CA=str(trusted)) == missing(third) == "", TIMEOUT_S)
-    local_cluster.stop([third])
-    until(lambda: missing(second) == "n3", TIMEOUT_S)
+    until(lambda: missing(first, KVRAFT_TLS_CA=str(trusted)) == missing(third) == "")
+    third.stop()
+    until(lambda: missing(second) == "n3")
 
 
 NEEDS = {
@@ -91,7 +87,7 @@ NEEDS = {
 def test_granting_the_rights_that_the_refusals_name_gives_the_least_that_works(tmp_path):
     with LocalCluster(tmp_path / "nodes") as cluster:
         token = cluster.enable_access()
-        with Client(cluster.endpoints, token=token, timeout=TIMEOUT_S) as kv:
+        with Client(cluster.endpoints, token=token, timeout=LIMIT_S) as kv:
             kv.access.set_role("asked", [])
             kv.access.add_user("ann", roles="asked")
             own = kv.access.create_token("ann").secret

@@ -3,37 +3,26 @@
 import shutil
 
 import pytest
-from machines import LIMIT_S, Machines
-from released import environment_of
 from typer.testing import CliRunner
-from waiting import until
 
 from kvraft.cli.app import app
 from kvraft_client import InvalidRequest
-
-pytestmark = [pytest.mark.timeout(300), pytest.mark.slow]
-
-
-@pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
+from tests.harness.waiting import LIMIT_S, until
 
 
 @pytest.fixture
 def backup(machines, tmp_path):
     """Grow n1 to three nodes, and return a backup that lacks the newest write."""
-    n1, n2, n3 = machines.values()
+    n1, n2, n3 = machines
     n1.serve("--single", "--rejoin")
-    n1.says("serving clients")
+    n1.logged("serving clients")
     with n1.client() as kv:
         kv.begin_cluster()
         kv.put("k", "old")
         kv.add_members({each.name: each.peer for each in (n2, n3)})
         n2.join(n1)
         n3.join(n1)
-        until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
+        until(lambda: not any(each.is_learner for each in kv.members()))
         kv.snapshot(tmp_path / "backup")
         kv.put("k", "new")
     return str(tmp_path / "backup")
@@ -56,10 +45,10 @@ def kvraft(*words):
 
 @pytest.mark.usefixtures("backup")
 def test_the_first_node_rejoins_by_itself_after_a_disk_loss(machines):
-    n1, n2, _ = machines.values()
+    n1, n2, _ = machines
     wipe(n1)
     n1.serve("--single", "--rejoin")
-    n1.says("rejoined:")
+    n1.logged("rejoined:")
 
     n1.kill()
     n2.kill()
@@ -69,10 +58,10 @@ def test_the_first_node_rejoins_by_itself_after_a_disk_loss(machines):
 
 @pytest.mark.usefixtures("backup")
 def test_without_rejoin_the_first_node_waits_and_then_joins_as_advised(machines):
-    n1, n2, _ = machines.values()
+    n1, n2, _ = machines
     wipe(n1)
     n1.serve("--single", "--rejoin", "false")
-    n1.says("remove any --single", "--join")
+    n1.logged("remove any --single", "--join")
     with n1.client() as kv, pytest.raises(InvalidRequest, match="has the data of cluster"):
         kv.begin_cluster()
 
@@ -81,21 +70,20 @@ def test_without_rejoin_the_first_node_waits_and_then_joins_as_advised(machines)
     assert value(n1) == b"new"
 
 
-def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(machines, tmp_path):
-    n1, n2, n3 = machines.values()
-    old = environment_of(tmp_path, "0.3")
-    for machine in machines.values():
-        machine.environment = old
+def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(machines):
+    n1, n2, n3 = machines
+    for machine in machines:
+        machine.release = "0.3"
     n1.serve("--single", "--rejoin", "false")
     with n1.client() as kv:
         kv.put("k", "v")
         kv.add_members({each.name: each.peer for each in (n2, n3)})
         n2.join(n1)
         n3.join(n1)
-        until(lambda: not any(each.is_learner for each in kv.members()), LIMIT_S)
+        until(lambda: not any(each.is_learner for each in kv.members()))
 
     n1.stop()
-    n1.environment = None
+    n1.release = None
     n1.serve("--single", "--rejoin", "false")
     assert value(n1) == b"v"
     with n1.client() as kv:
@@ -104,16 +92,16 @@ def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(ma
 
     wipe(n1)
     n1.serve("--single", "--rejoin", "false")
-    n1.says("remove any --single", "--join")
-    assert not n1.leads_or_follows()
+    n1.logged("remove any --single", "--join")
+    assert not n1.status().quorum_reachable
 
 
 def test_a_restore_waits_for_the_old_members_to_stop_and_then_cannot_grow(machines, backup):
-    n1, n2, n3 = machines.values()
+    n1, n2, n3 = machines
     wipe(n1)
     n1.serve("--single", "--restore", backup)
-    n1.says("was restored from a backup", "has the data of cluster")
-    assert not n1.leads_or_follows()
+    n1.logged("was restored from a backup", "has the data of cluster")
+    assert not n1.status().quorum_reachable
 
     wipe(n2, n3)
     assert value(n1) == b"old"
@@ -122,7 +110,7 @@ def test_a_restore_waits_for_the_old_members_to_stop_and_then_cannot_grow(machin
 
 
 def test_a_restored_store_stops_only_for_a_quorum_of_the_old_cluster(machines, backup):
-    n1, n2, n3 = machines.values()
+    n1, n2, n3 = machines
     for machine in (n2, n3):
         machine.kill()
     wipe(n1)
@@ -130,45 +118,45 @@ def test_a_restored_store_stops_only_for_a_quorum_of_the_old_cluster(machines, b
     assert value(n1) == b"old"
 
     n2.join(n1)
-    n1.says("n2 is not a member of this cluster")
+    n1.logged("n2 is not a member of this cluster")
     assert value(n1) == b"old"
 
     n3.join(n1)
-    assert n1.ended() == 1
-    n1.says("according to n2, n3", "holds a second store")
+    assert n1.exit_status() == 1
+    n1.logged("according to n2, n3", "holds a second store")
     assert value(n2) == b"new"
 
 
 def test_a_restore_overrides_the_old_settings_which_still_work_afterwards(machines, backup):
     n1 = machines["n1"]
     old = {"n1": "single = true\nrejoin = true", "n2": f'join = "{n1.peer}"'}
-    settings = {name: machines.folder / f"{name}.toml" for name in machines}
-    wipe(*machines.values())
-    for name, machine in machines.items():
-        settings[name].write_text(old.get(name, old["n2"]))
-        machine.start([*machines.values()], "--config", str(settings[name]), "--restore", backup)
-    machines.serve()
+    settings = {each: each.folder / "kvraft.toml" for each in machines}
+    wipe(*machines)
+    for machine in machines:
+        settings[machine].write_text(old.get(machine.name, old["n2"]))
+        machine.start("--config", str(settings[machine]), "--restore", backup)
+    machines.wait_ready()
 
-    for name, machine in machines.items():
+    for machine in machines:
         with machine.client() as kv:
-            until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+            until(lambda: all(each.peer_address for each in kv.members()))
         machine.stop()
-        machine.serve("--config", str(settings[name]))
+        machine.serve("--config", str(settings[machine]))
         assert value(machine) == b"old"
 
 
 def test_after_shrinking_only_the_last_member_is_treated_as_current(machines, tmp_path):
-    machines.begin()
-    n1, n2, n3 = machines.values()
+    machines.start()
+    n1, n2, n3 = machines
     with n1.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+        until(lambda: all(each.peer_address for each in kv.members()))
         for machine in (n3, n2):
             kv.remove_member(machine.name, allow_single=True)
-            assert machine.ended() == 4
+            assert machine.exit_status() == 4
         kv.put("k", "new")
     wipe(n3)
-    n3.start([n1, n2, n3], "--rejoin")
-    n3.says("n3 is waiting, because n1 does not list it as a member")
+    n3.start("--rejoin")
+    n3.logged("n3 is waiting, because n1 does not list it as a member")
     n1.stop()
 
     save = ["snapshot", "save", tmp_path / "file", "--data-dir", n2.data]
@@ -184,8 +172,8 @@ def test_after_shrinking_only_the_last_member_is_treated_as_current(machines, tm
     for damaged in ("identity", "standing"):
         intact = (n1.data / damaged).read_bytes()
         (n1.data / damaged).write_bytes(bytes(len(intact)))
-        n1.start([n1, n2, n3])
-        assert n1.ended() == 1
+        n1.start()
+        assert n1.exit_status() == 1
         last = n1.log.splitlines()[-1]
         assert ("no other node has this data" in last, "--rejoin" in last) == (True, False)
         (n1.data / damaged).write_bytes(intact)

@@ -3,15 +3,11 @@
 import json
 import secrets
 import shutil
-import signal
-import subprocess
-import sys
 
+import command_line
 import grpc
 import pytest
 from closable import wait_until_closable
-from machines import LIMIT_S, Machines
-from waiting import until
 
 from kvraft.etcd import auth_pb2, maintenance_pb2, watch_pb2
 from kvraft.etcd import kv_pb2 as etcd_pb2
@@ -27,9 +23,9 @@ from kvraft.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvraft.v1.kv_pb2_grpc import KVServiceStub
 from kvraft.v1.watch_pb2 import WatchRequest
 from kvraft.v1.watch_pb2_grpc import WatchServiceStub
-from kvraft_client import Client, InvalidRequest, KvraftError
-
-pytestmark = pytest.mark.slow
+from kvraft_chaos.observer import CHANNEL_OPTIONS
+from kvraft_client import InvalidRequest, KvraftError
+from tests.harness.waiting import LIMIT_S, until
 
 LOCAL = kv_pb2.CONSISTENCY_SERIALIZABLE
 RECOVERY = secrets.token_hex(32)
@@ -65,13 +61,6 @@ STATUS = {"status", "etcd status"}
 
 
 @pytest.fixture
-def machines(tmp_path):
-    found = Machines(tmp_path, "n1 n2 n3")
-    yield found
-    found.end()
-
-
-@pytest.fixture
 def with_recovery(tmp_path):
     file = tmp_path / "recovery.token"
     file.write_text(RECOVERY)
@@ -81,7 +70,7 @@ def with_recovery(tmp_path):
 def code_of(machine, name, token=""):
     """Return the status of one call, once the node listens."""
     metadata = (("authorization", token),) if token else ()
-    with grpc.insecure_channel(machine.endpoint) as channel:
+    with grpc.insecure_channel(machine.endpoint, CHANNEL_OPTIONS) as channel:
         grpc.channel_ready_future(channel).result(LIMIT_S)
         while True:
             try:
@@ -103,29 +92,28 @@ def served(names, others):
 
 def kvraft(machine, *words, token=""):
     """Run a command, and return its exit status and its output."""
-    command = [sys.executable, "-m", "kvraft", *map(str, words)]
     environment = {"KVRAFT_ENDPOINTS": machine.endpoint, "KVRAFT_TOKEN": token, "COLUMNS": "400"}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    return done.returncode, done.stdout + done.stderr
+    done = command_line.kvraft(*map(str, words), **environment)
+    return done.exit_code, done.output
 
 
 def add_admin(machine, token=""):
-    with Client(machine.endpoint, token=token, timeout=LIMIT_S) as kv:
-        until(lambda: not any("format" in it for it in kv.access.status().obstacles), LIMIT_S)
+    with machine.client(token=token) as kv:
+        until(lambda: not any("format" in it for it in kv.access.status().obstacles))
         kv.access.add_user("alice", roles=["admin"])
         return kv.access.create_token("alice").secret
 
 
 def start_with_a_key(machines):
-    machines.begin()
-    wait_until_closable(",".join(each.endpoint for each in machines.values()))
+    machines.start()
+    wait_until_closable(machines.endpoints)
     with machines["n1"].client() as kv:
         kv.put("k", "secret")
-    machines.serve()
+    machines.wait_ready()
 
 
 def warnings(machine, token):
-    with Client(machine.endpoint, token=token, timeout=LIMIT_S) as kv:
+    with machine.client(token=token) as kv:
         return {each.code: each for each in kv.status()[0].warnings}
 
 
@@ -135,13 +123,13 @@ def test_a_restarted_node_serves_etcd_clients_only_after_a_read_barrier(machines
     for each in everyone:
         each.stop()
 
-    n1.start(everyone)
+    n1.start()
     assert codes(n1) == served(CALLS.keys() - {"etcd range", "etcd watch"}, "UNAVAILABLE")
 
     with grpc.insecure_channel(n1.endpoint) as channel:
         request = etcd_pb2.RangeRequest(key=b"k", serializable=True)
         waiting = KVStub(channel).Range.future(request, timeout=LIMIT_S)
-        n2.start(everyone)
+        n2.start()
         assert (waiting.result().kvs[0].value, waiting.result().header.raft_term > 0) == (
             b"secret",
             True,
@@ -158,7 +146,7 @@ def test_a_node_that_never_caught_up_gives_only_the_recovery_token_a_marked_back
     # The directory of a node that was stopped halfway has entries, and its initial floor.
     FloorFile(OsDisk(), str(n1.data / "snapshots")).save(ServingFloor())
 
-    n1.start(everyone, *with_recovery)
+    n1.start(*with_recovery)
     assert codes(n1) == served(STATUS, "UNAVAILABLE")
     assert codes(n1, RECOVERY) == served({*STATUS, "backup", "refusals"}, "UNAVAILABLE")
 
@@ -168,8 +156,8 @@ def test_a_node_that_never_caught_up_gives_only_the_recovery_token_a_marked_back
     status, said = kvraft(n1, "snapshot", "check", backup)
     assert (status, "the backup is incomplete" in said, "1 key" in said) == (0, True, True)
     shutil.rmtree(n2.data)
-    n2.start(everyone, "--restore", str(backup))
-    n2.says("WARNING the backup is incomplete")
+    n2.start("--restore", str(backup))
+    n2.logged("WARNING the backup is incomplete")
 
 
 def test_a_crash_that_loses_the_commit_index_does_not_reopen_a_node(machines):
@@ -177,56 +165,55 @@ def test_a_crash_that_loses_the_commit_index_does_not_reopen_a_node(machines):
     n1, *_ = everyone = machines.of("n1 n2 n3")
     admin = add_admin(n1)
     unsynced = {each: (each.data / "committed").read_bytes() for each in everyone}
-    with Client(n1.endpoint, token=admin, timeout=LIMIT_S) as kv:
+    with n1.client(token=admin) as kv:
         kv.access.set_mode("on")
-        until(lambda: not kv.access.status().pending_members, LIMIT_S)
+        until(lambda: not kv.access.status().pending_members)
     for each in everyone:
         each.kill()
         (each.data / "committed").write_bytes(unsynced[each])
 
-    n1.start(everyone)
+    n1.start()
 
     assert "OK" not in codes(n1).values()
 
 
 def test_a_member_that_has_missed_the_switch_is_named_until_it_returns(machines):
     start_with_a_key(machines)
-    with machines["n1"].client() as kv:
-        leader = machines[until(lambda: kv.status()[0].leader, LIMIT_S)]
-    absent = next(each for each in machines.values() if each is not leader)
+    leader = machines.leader()
+    absent = next(each for each in machines if each is not leader)
     admin = add_admin(leader)
-    absent.process.send_signal(signal.SIGSTOP)
+    absent.pause()
 
     status, said = kvraft(leader, "access", "on", token=admin)
     assert (status, f"serve their data to anybody: {absent.name};" in said) == (0, True)
-    until(lambda: "to anybody" in kvraft(leader, "status", token=admin)[1], LIMIT_S)
+    until(lambda: "to anybody" in kvraft(leader, "status", token=admin)[1])
 
-    absent.process.send_signal(signal.SIGCONT)
-    until(lambda: "to anybody" not in kvraft(leader, "status", token=admin)[1], LIMIT_S)
+    absent.resume()
+    until(lambda: "to anybody" not in kvraft(leader, "status", token=admin)[1])
     assert code_of(absent, "get") == "UNAUTHENTICATED"
 
 
 def test_a_new_cluster_that_requires_access_control_is_never_open(machines, with_recovery):
     n1, n2, n3 = everyone = machines.of("n1 n2 n3")
-    n1.start(everyone, "--require-access-control", *with_recovery)
+    n1.start("--require-access-control", *with_recovery)
     assert "OK" not in codes(n1).values()
     with grpc.insecure_channel(n1.endpoint) as channel:  # a login must move on to another node
         login = AccessServiceStub(channel).Login.future(access_pb2.LoginRequest(user="u"))
         etcd = AuthStub(channel).Authenticate.future(auth_pb2.AuthenticateRequest(name="u"))
         assert (login.code().name, etcd.code().name) == ("UNAVAILABLE", "UNAVAILABLE")
-    n2.start(everyone, "--require-access-control")
-    n3.start(everyone, "--require-access-control")
-    n2.says("serves only probes and its recovery token")
+    n2.start("--require-access-control")
+    n3.start("--require-access-control")
+    n2.logged("serves only probes and its recovery token")
     admin = add_admin(n1, RECOVERY)
     assert "OK" not in {*codes(n2).values(), *codes(n2, admin).values()}
     refused = pytest.raises(KvraftError, match="accepts only its recovery token")
-    with Client(n2.endpoint, token=admin, timeout=LIMIT_S) as kv, refused:
+    with n2.client(token=admin) as kv, refused:
         kv.put("k", "v")
 
-    until(lambda: kvraft(n1, "access", "on", token=RECOVERY)[0] == 0, LIMIT_S)
+    until(lambda: kvraft(n1, "access", "on", token=RECOVERY)[0] == 0)
 
     for each in everyone:
-        with Client(each.endpoint, token=admin, timeout=LIMIT_S) as kv:
+        with each.client(token=admin) as kv:
             kv.put("k", "v")
             for mode in ("off", "dry-run"):
                 with pytest.raises(InvalidRequest, match="--require-access-control is set on"):
@@ -249,19 +236,19 @@ def test_the_restore_of_an_open_backup_says_so_and_can_stay_closed(machines, wit
 
     n1.serve("--single", "--restore", str(backup), "--require-access-control", *with_recovery)
 
-    n1.says("WARNING restored 1 keys", "access control is off")
-    until(lambda: "ACCESS_REQUIRED" in warnings(n1, RECOVERY), LIMIT_S)
+    n1.logged("WARNING restored 1 keys", "access control is off")
+    until(lambda: "ACCESS_REQUIRED" in warnings(n1, RECOVERY))
     assert "OK" not in {*codes(n1).values(), *codes(n1, admin).values()}
-    until(lambda: kvraft(n1, "access", "on", token=RECOVERY)[0] == 0, LIMIT_S)
+    until(lambda: kvraft(n1, "access", "on", token=RECOVERY)[0] == 0)
     assert code_of(n1, "get", admin) == "OK"
 
 
-def test_a_node_that_requires_access_control_refuses_an_open_peer_port(tmp_path):
+def test_a_node_that_requires_access_control_refuses_an_open_peer_port(machines):
     """The node refuses before it listens, so the test opens no port beyond loopback."""
-    n1 = Machines(tmp_path, "n1")["n1"]
+    n1 = machines["n1"]
     n1.peer, advertised = n1.peer.replace("127.0.0.1", "0.0.0.0"), n1.peer
 
     n1.serve("--single", "--peer-advertise", advertised, "--require-access-control")
 
-    assert n1.ended() == 1
-    n1.says("cannot start", "peer port", "--peer-tls-ca")
+    assert n1.exit_status() == 1
+    n1.logged("cannot start", "peer port", "--peer-tls-ca")

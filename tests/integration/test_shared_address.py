@@ -4,17 +4,19 @@ import asyncio
 import inspect
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from functools import partial
 from itertools import pairwise
+from threading import Barrier
 
 import pytest
-from machines import LIMIT_S, Machines
 from shared_address import SharedAddress
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import LocalCluster
+from tests.harness.waiting import LIMIT_S, eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 WRITING_S = 11.0
 """Longer than the default TTL of a lock."""
 
@@ -32,13 +34,13 @@ async def entered(stack, manager):
     return stack.enter_context(manager)
 
 
-async def wait_for_lock(kv):
+async def take_lock(kv, key):
     if isinstance(kv, AsyncClient):
-        async with kv.lock("queued", wait=LIMIT_S):
+        async with kv.lock(key, wait=LIMIT_S):
             return
 
     def wait():
-        with kv.lock("queued", wait=LIMIT_S):
+        with kv.lock(key, wait=LIMIT_S):
             return
 
     await asyncio.to_thread(wait)
@@ -46,20 +48,24 @@ async def wait_for_lock(kv):
 
 async def survive(kind, shared, direct, fail):
     """Write with the default timeout of 5 s, while holding a lock, waiting for one and watching."""
+    key = kind.__name__
+
+    async def is_queued():
+        return (await other.describe_lock(key)).waiters
+
     async with AsyncExitStack() as stack:
         kv = await entered(stack, kind(shared.endpoint))
         other = await entered(stack, AsyncClient(direct, timeout=LIMIT_S))
-        await call(kv.get, "k", timeout=LIMIT_S)
-        lock = await entered(stack, kv.lock("held"))
-        watch = await entered(stack, kv.watch("k"))
-        async with other.lock("queued"):
-            waiter = asyncio.create_task(wait_for_lock(kv))
-            while not (await other.describe_lock("queued")).waiters:
-                await asyncio.sleep(0.05)
+        await call(kv.get, key, timeout=LIMIT_S)
+        lock = await entered(stack, kv.lock(f"{key}/held"))
+        watch = await entered(stack, kv.watch(key))
+        async with other.lock(key):
+            waiter = asyncio.create_task(take_lock(kv, key))
+            await eventually(is_queued)
             await asyncio.to_thread(fail)
             times = [time.monotonic()]
             while times[-1] < times[0] + WRITING_S:
-                assert (await call(kv.put, "k", str(len(times)))).version == len(times)
+                assert (await call(kv.put, key, str(len(times)))).version == len(times)
                 times.append(time.monotonic())
                 await asyncio.sleep(0.05)
         await waiter
@@ -71,36 +77,31 @@ async def survive(kind, shared, direct, fail):
     assert len(shared.dialed) < 20
 
 
-@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def both_clients_survive(failing, others, fail):
+    """Run the two clients side by side, and fail their node once both are ready."""
+    ready = Barrier(2, action=fail, timeout=LIMIT_S)
+
+    def run(kind):
+        # The first two new connections reach the failed node again.
+        with SharedAddress([*[failing] * 3, *others]) as shared:
+            asyncio.run(survive(kind, shared, others, ready.wait))
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(run, (Client, AsyncClient)))
+
+
 @pytest.mark.parametrize("cut_from", ["peers", "everything"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_client_leaves_a_cut_off_node(tmp_path, kind, cut_from, role):
+def test_a_client_leaves_a_cut_off_node(tmp_path, cut_from, role):
     with LocalCluster(tmp_path) as cluster:
         leader = cluster.leader()
         victim = leader if role == "leader" else min({*cluster.names} - {leader})
         others = [cluster.endpoint(name) for name in cluster.names if name != victim]
-        # The first two new connections reach the failed node again.
-        with SharedAddress([*[cluster.endpoint(victim)] * 3, *others]) as shared:
-
-            def cut():
-                cluster.partition(victim, clients=cut_from == "everything")
-
-            asyncio.run(survive(kind, shared, others, cut))
+        cut = partial(cluster.partition, victim, clients=cut_from == "everything")
+        both_clients_survive(cluster.endpoint(victim), others, cut)
 
 
-@pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_client_leaves_a_node_that_shuts_down(tmp_path, kind):
-    machines = Machines(tmp_path, "n1 n2 n3")
-    try:
-        machines.begin()
-        with Client([each.endpoint for each in machines.values()], timeout=LIMIT_S) as kv:
-            kv.transfer_leadership("n1")
-        others = [each.endpoint for each in machines.of("n2 n3")]
-        with SharedAddress([*[machines["n1"].endpoint] * 3, *others]) as shared:
-
-            def stop():
-                machines["n1"].process.send_signal(signal.SIGTERM)
-
-            asyncio.run(survive(kind, shared, others, stop))
-    finally:
-        machines.end()
+def test_a_client_leaves_a_node_that_shuts_down(cluster):
+    leader = cluster.leader()
+    others = [each.endpoint for each in cluster if each is not leader]
+    both_clients_survive(leader.endpoint, others, partial(leader.send_signal, signal.SIGTERM))

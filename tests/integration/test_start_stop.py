@@ -15,8 +15,7 @@ from urllib.request import urlopen
 
 import pytest
 from command_line import kvraft
-from own_time import own_time
-from processes import kill, serve, start
+from dev_clusters import kill, start
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
@@ -25,8 +24,8 @@ from kvraft.config import PORT_STEP
 from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster, Node
+from tests.harness.waiting import own_time
 
 STOP_LIMIT_S = 6.0
 STATUS_KEYS = {
@@ -45,45 +44,37 @@ main()
 """
 
 
-def refused(process: "subprocess.Popen[str]") -> str:
+def refused(node: Node, *options: str, **members) -> str:
     """Return the one line of a node that does not start."""
-    _, log = process.communicate(timeout=60.0)
-    assert process.returncode == 1
-    assert len(log.splitlines()) == 1, log
-    return log
+    node.start(*options, **members)
+    assert node.exit_status() == 1
+    (line,) = node.log.splitlines()
+    return line
 
 
-def leader(cluster: LocalCluster) -> int:
-    with Client(cluster.endpoints, timeout=5.0) as client:
-        while True:  # where the machine halts, nobody leads for a moment
-            for at, node in enumerate(client.status()):
-                if node.role == "leader":
-                    return at
-
-
-def end(pids: list[int], number: int = signal.SIGTERM) -> list[int]:
+def end(nodes: list[Node], number: int = signal.SIGTERM) -> list[int]:
     """Signal all at once; return the exit statuses, all within the limit."""
     begun = own_time()
-    for pid in pids:
-        os.kill(pid, number)
-    statuses = [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in pids]
+    for node in nodes:
+        node.send_signal(number)
+    statuses = [node.exit_status() for node in nodes]
     assert own_time() - begun < STOP_LIMIT_S
     return statuses
 
 
 @pytest.mark.parametrize("plane", ["client", "peer"])
-def test_a_port_in_use_is_one_line_of_error(idle_cluster: LocalCluster, plane: str) -> None:
-    node = idle_cluster.nodes[0]
-    port = node.client_port if plane == "client" else node.peer_port
+def test_a_port_in_use_is_one_line_of_error(machines: Cluster, plane: str) -> None:
+    node = machines.nodes[0]
+    port = int((node.endpoint if plane == "client" else node.peer).rpartition(":")[2])
     with socket.create_server((local_cluster.HOST, port)):
-        line = refused(serve(idle_cluster, node))
+        line = refused(node)
     assert f"cannot listen for {plane}s on 127.0.0.1:{port}: Address already in use" in line
 
 
-def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_path) -> None:
+def test_an_invalid_backup_is_one_line_of_error_with_advice(machines, tmp_path) -> None:
     rubbish = tmp_path / "rubbish"
     rubbish.write_bytes(b"no backup")
-    line = refused(serve(idle_cluster, idle_cluster.nodes[0], "--restore", str(rubbish)))
+    line = refused(machines.nodes[0], "--restore", str(rubbish))
 
     assert "use another backup" in line
     assert "--rejoin" not in line
@@ -97,32 +88,32 @@ def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_pa
         ("LOCK/file", "failed", ""),
     ],
 )
-def test_the_advice_for_a_single_node_does_not_depend_on_its_path(tmp_path, file, fact, advice):
-    data = tmp_path / "a; b --rejoin"
+def test_the_advice_for_a_single_node_does_not_depend_on_its_path(machines, file, fact, advice):
+    node = machines["n1"]
+    node.data = data = node.folder / "a; b --rejoin"
     (data / file).parent.mkdir(parents=True)
     (data / file).write_bytes(b"rubbish")
-    command = [sys.executable, "-m", "kvraft", "serve", "--single", "--name", "n1"]
-    process = subprocess.Popen([*command, "--data-dir", data], stderr=subprocess.PIPE, text=True)
-    found, _, advised = refused(process).partition(str(data))[2].partition("; ")
+    found, _, advised = refused(node, peers=[node]).partition(str(data))[2].partition("; ")
 
     assert fact in found
     assert advised.partition(":")[0] == advice
 
 
-def test_an_unknown_host_is_one_line_of_error(idle_cluster) -> None:
+def test_an_unknown_host_is_one_line_of_error(machines) -> None:
     options = ("--listen", "no-such-host.invalid:1")
-    line = refused(serve(idle_cluster, idle_cluster.nodes[0], *options))
+    line = refused(machines.nodes[0], *options)
     assert "cannot listen for clients on no-such-host.invalid:1: " in line
 
 
-def test_a_signal_during_the_start_ends_the_node_at_once(idle_cluster, monkeypatch) -> None:
-    monkeypatch.setattr(local_cluster, "subprocess", subprocess)  # new processes, no forks
+def test_a_signal_during_the_start_ends_the_node_at_once(machines) -> None:
+    machines.fork = False
     for seconds in (0.0, 0.3, 0.6):
-        local_cluster.start(idle_cluster)
+        for node in machines:
+            node.start()
         time.sleep(seconds)
-        for node in idle_cluster.nodes:
+        for node in machines:
             time.sleep(0.1)  # the moment in its start is what is tested
-            (status,) = end([node.pid()])
+            (status,) = end([node])
             assert status in (0, -signal.SIGTERM), "the interpreter itself starts, or kvraft"
 
 
@@ -144,12 +135,12 @@ sys.exit(main(sys.argv[2:]))
 
 @pytest.mark.parametrize("opened", ["files", "state"])
 @pytest.mark.parametrize("first", [False, True])
-def test_a_signal_ends_a_node_that_still_opens_its_data(idle_cluster, opened, first) -> None:
+def test_a_signal_ends_a_node_that_still_opens_its_data(machines, opened, first) -> None:
     """Also a container's first process, for which the system ignores what it does not handle."""
     apart = ["unshare", "--pid", "--fork", "--kill-child"] if first else []
     if first and subprocess.run(["sh", "-c", f"{' '.join(apart)} true"], check=False).returncode:
         pytest.skip("this user may not make a namespace for processes")
-    (node, *_), peers = idle_cluster.nodes, [f"{n.name}={n.peer}" for n in idle_cluster.nodes]
+    (node, *_), peers = machines.nodes, [f"{n.name}={n.peer}" for n in machines.nodes]
     flags = ["--name", node.name, "--data-dir", str(node.data), "--listen", node.endpoint]
     words = [
         sys.executable,
@@ -171,14 +162,14 @@ def test_a_signal_ends_a_node_that_still_opens_its_data(idle_cluster, opened, fi
         assert process.returncode == 0
 
 
-def test_clients_do_not_use_up_the_files_that_a_node_needs(idle_cluster) -> None:
+def test_clients_do_not_use_up_the_files_that_a_node_needs(dev_cluster) -> None:
     """A snapshot, or a new segment of the log, for which none is left ends the node."""
     limited = ["sh", "-c", 'ulimit -S -n 200 && exec "$@"', "sh"]  # this process may have more open
-    where = ["--dir", idle_cluster.directory, "--base-port", str(idle_cluster.nodes[0].client_port)]
+    where = ["--dir", dev_cluster.directory, "--base-port", str(dev_cluster.nodes[0].client_port)]
     command = [sys.executable, "-m", "kvraft", "cluster", "start", *where]
     subprocess.run([*limited, *command], check=True, capture_output=True, timeout=120.0)
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    allowed = {resource.prlimit(node.pid(), resource.RLIMIT_NOFILE) for node in idle_cluster.nodes}
+    allowed = {resource.prlimit(node.pid(), resource.RLIMIT_NOFILE) for node in dev_cluster.nodes}
     assert allowed == {(min(hard, 1 << 16), hard)}
 
 
@@ -193,50 +184,45 @@ def test_some_file_descriptors_are_reserved_for_the_node(
     assert connections_allowed(listeners) == clients
 
 
-def test_a_leader_without_a_quorum_ends_soon(cluster: LocalCluster) -> None:
-    at = leader(cluster)
-    kill([node for number, node in enumerate(cluster.nodes) if number != at])
-    assert end([cluster.nodes[at].pid()]) == [0]
+def test_a_leader_without_a_quorum_ends_soon(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    cluster.kill(node for node in cluster if node is not leader)
+    assert end([leader]) == [0]
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_stopping_all_nodes_at_once_takes_little_time(cluster: LocalCluster, number: int) -> None:
-    assert end([node.pid() for node in cluster.nodes], number) == [0, 0, 0]
+def test_stopping_all_nodes_at_once_takes_little_time(cluster: Cluster, number: int) -> None:
+    assert end(cluster.nodes, number) == [0, 0, 0]
 
 
-def test_shutdown_does_not_wait_for_the_name_server(idle_cluster, tmp_path) -> None:
-    one, two, three = idle_cluster.nodes
-    peers = f"{one.name}={one.peer},{two.name}=gone.example:1,{three.name}={three.peer}"
-    options = ("--name", one.name, "--listen", one.endpoint, "--peers", peers)
-    words = [sys.executable, "-c", WITHOUT_NAME_SERVER, "serve", "--data-dir", tmp_path / "data"]
-    with subprocess.Popen([*words, *options], stderr=subprocess.PIPE, text=True) as node:
-        try:
-            assert any("gone.example" in line for line in node.stderr), "it is being looked up"
-            node.terminate()
-            assert node.wait(timeout=60.0) == 0
-        finally:
-            node.kill()
+def test_shutdown_does_not_wait_for_the_name_server(machines) -> None:
+    node = machines["n1"]
+    node.command = [sys.executable, "-c", WITHOUT_NAME_SERVER, "serve"]
+    machines["n2"].relay = "gone.example:1"
+    node.start()
+    node.logged("gone.example")
+    assert node.stop() == 0
 
 
 @pytest.mark.parametrize("nohup", [False, True])
-def test_closing_the_terminal_stops_a_node_gracefully_or_not_at_all(idle_cluster, nohup) -> None:
+def test_closing_the_terminal_stops_a_node_gracefully_or_not_at_all(machines, nohup) -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN if nohup else signal.SIG_DFL)
     try:
-        start(idle_cluster)
+        machines.start()
     finally:
         signal.signal(signal.SIGHUP, before)
-    pids = [node.pid() for node in idle_cluster.nodes]
     if not nohup:
-        assert end(pids, signal.SIGHUP) == [0, 0, 0]
+        assert end(machines.nodes, signal.SIGHUP) == [0, 0, 0]
         return
-    for pid in pids:
-        os.kill(pid, signal.SIGHUP)
-    with Client(idle_cluster.endpoints, timeout=30.0) as client:
+    for node in machines:
+        node.send_signal(signal.SIGHUP)
+    with Client(machines.endpoints, timeout=30.0) as client:
         client.put("k", b"v")
-    assert [node.pid() for node in idle_cluster.nodes] == pids
+    assert machines.running == machines.nodes
 
 
-def test_a_second_start_starts_only_the_missing_nodes(cluster: LocalCluster) -> None:
+def test_a_second_start_starts_only_the_missing_nodes(dev_cluster) -> None:
+    start(cluster := dev_cluster)
     before = [node.pid() for node in cluster.nodes]
     assert local_cluster.start(cluster) == []
     kill([cluster.nodes[1]])
@@ -247,14 +233,14 @@ def test_a_second_start_starts_only_the_missing_nodes(cluster: LocalCluster) -> 
     assert after[1] not in (None, before[1])
 
 
-def test_two_simultaneous_starts_create_one_cluster(idle_cluster: LocalCluster) -> None:
+def test_two_simultaneous_starts_create_one_cluster(dev_cluster: LocalCluster) -> None:
     with ThreadPoolExecutor(4) as pool:
-        tries = [pool.submit(local_cluster.start, idle_cluster) for _ in range(4)]
+        tries = [pool.submit(local_cluster.start, dev_cluster) for _ in range(4)]
     started = [node for one in tries if one.exception() is None for node in one.result()]
     assert sorted(node.name for node in started) == ["n1", "n2", "n3"]
     assert all(isinstance(one.exception(), ClusterError | None) for one in tries)
 
-    wait_until_ready(idle_cluster, started)
+    wait_until_ready(dev_cluster, started)
 
 
 def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
@@ -278,14 +264,14 @@ def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
             kvraft("cluster", "stop", "--dir", name, folder=tmp_path)
 
 
-def test_a_local_cluster_ignores_the_settings_of_another_node(idle_cluster, monkeypatch):
+def test_a_local_cluster_ignores_the_settings_of_another_node(dev_cluster, monkeypatch):
     """They are exported where a node runs as a service or in a container."""
     monkeypatch.setenv("KVRAFT_DIAL", "n2=127.0.0.1:1")
     monkeypatch.setenv("KVRAFT_RESTORE", "/backups/of-the-service")
 
-    start(idle_cluster)
+    start(dev_cluster)
 
-    assert all(node.pid() for node in idle_cluster.nodes)
+    assert all(node.pid() for node in dev_cluster.nodes)
 
 
 def test_a_stop_does_not_stop_nodes_that_were_started_meanwhile(tmp_path, monkeypatch) -> None:
@@ -302,43 +288,40 @@ def test_zero_nodes_and_port_zero_are_refused(tmp_path, nodes, port) -> None:
         local_cluster.describe(tmp_path, nodes, port)
 
 
-def test_a_process_with_a_reused_pid_is_not_taken_for_the_node(idle_cluster, tmp_path) -> None:
+def test_a_process_with_a_reused_pid_is_not_taken_for_the_node(dev_cluster, machines) -> None:
     """Not even that of a node of the same name, elsewhere."""
-    node, elsewhere = idle_cluster.nodes[0], local_cluster.describe(tmp_path / "b", 3, 20_001)
+    node, process = dev_cluster.nodes[0], machines["n1"]
+    elsewhere = local_cluster.describe(machines.folder, 3, 20_001).nodes[0]
     node.directory.mkdir(parents=True)
-    process = serve(idle_cluster, node, data_dir=elsewhere.nodes[0].data)
-    try:
-        for pid in (process.pid, os.getpid(), 1, 1 << 30):
-            (node.directory / "pid").write_text(str(pid))
-            assert node.pid() is None
-        elsewhere.nodes[0].directory.mkdir(parents=True, exist_ok=True)
-        (elsewhere.nodes[0].directory / "pid").write_text(str(process.pid))
-        assert elsewhere.nodes[0].pid() == process.pid
-    finally:
-        process.kill()
-        process.communicate()
-    assert elsewhere.nodes[0].pid() is None
+    process.start()
+    for pid in (process.pid, os.getpid(), 1, 1 << 30):
+        (node.directory / "pid").write_text(str(pid))
+        assert node.pid() is None
+    (elsewhere.directory / "pid").write_text(str(process.pid))
+    assert elsewhere.pid() == process.pid
+    process.kill()
+    assert elsewhere.pid() is None
 
 
-def test_a_port_used_by_another_program_stops_the_start(idle_cluster: LocalCluster) -> None:
-    last = idle_cluster.nodes[2]
+def test_a_port_used_by_another_program_stops_the_start(dev_cluster: LocalCluster) -> None:
+    last = dev_cluster.nodes[2]
     with (
         socket.create_server((local_cluster.HOST, last.peer_port)),
         pytest.raises(ClusterError, match=f"port {last.peer_port} is in use by another program"),
     ):
-        local_cluster.start(idle_cluster)
-    assert not idle_cluster.directory.exists()
+        local_cluster.start(dev_cluster)
+    assert not dev_cluster.directory.exists()
 
 
-def test_a_failed_start_leaves_usable_nodes_or_none(idle_cluster) -> None:
-    start(idle_cluster)  # a cluster begins with all of its members
+def test_a_failed_start_leaves_usable_nodes_or_none(dev_cluster) -> None:
+    start(dev_cluster)  # a cluster begins with all of its members
     for number, left in ((1, [True, False, True]), (0, [False, False, False])):
-        local_cluster.stop(list(idle_cluster.nodes))
-        bad = idle_cluster.nodes[number]
+        local_cluster.stop(list(dev_cluster.nodes))
+        bad = dev_cluster.nodes[number]
         (bad.data / "identity").write_bytes(b"damaged")
         with pytest.raises(ClusterError, match=rf"{bad.name} exited: .*/identity"):
-            start(idle_cluster)
-        assert [node.pid() is not None for node in idle_cluster.nodes] == left
+            start(dev_cluster)
+        assert [node.pid() is not None for node in dev_cluster.nodes] == left
 
 
 def test_the_cluster_command_in_a_folder_with_spaces(tmp_path, monkeypatch) -> None:
@@ -376,7 +359,8 @@ def test_the_cluster_command_in_a_folder_with_spaces(tmp_path, monkeypatch) -> N
     assert re.search("stopped n2, n3", ended.stderr)
 
 
-def test_a_cluster_begins_from_a_backup(cluster, tmp_path) -> None:
+def test_a_cluster_begins_from_a_backup(dev_cluster, tmp_path) -> None:
+    start(cluster := dev_cluster)
     backup = tmp_path / "backup.kvraft"
     with Client(cluster.endpoints, timeout=20.0) as client:
         client.put("k", b"v")

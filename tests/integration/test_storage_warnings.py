@@ -6,14 +6,11 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from processes import start
-from waiting import until
 
-from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
 from kvraft.node.file_system import file_system
-from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 SHARED_MEMORY = Path("/dev/shm")
 PATIENT = ("--timeout", "60")
@@ -23,13 +20,9 @@ PATIENT = ("--timeout", "60")
 @pytest.mark.skipif(file_system(SHARED_MEMORY) != "tmpfs", reason="there is no tmpfs")
 def test_a_data_directory_on_tmpfs_is_reported_in_the_status_and_the_log():
     with tempfile.TemporaryDirectory(dir=SHARED_MEMORY) as folder:
-        cluster = local_cluster.describe(Path(folder), 1, free_base_port(1, PORT_STEP))
-        try:
-            start(cluster)
-            status = kvraft("status", "--endpoints", cluster.endpoints, *PATIENT)
-        finally:
-            local_cluster.stop(list(cluster.nodes))
-        log = cluster.nodes[0].log.read_text()
+        with Cluster(Path(folder), 1) as cluster:
+            status = kvraft("status", "--endpoints", cluster.start().endpoints, *PATIENT)
+        log = cluster["n1"].log
 
     assert status.exit_code == 0
     assert "is in memory (tmpfs), so a reboot deletes it" in status.stderr

@@ -7,21 +7,17 @@ from urllib.request import urlopen
 
 import pytest
 from moved_clock import Clock
-from processes import kill
 from shared_address import SharedAddress
-from waiting import until
 
-from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft_client import Client
-
-pytestmark = pytest.mark.slow
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 
 @pytest.fixture
-def cluster(idle_cluster):
-    wait_until_ready(idle_cluster, local_cluster.start(idle_cluster, http=True))
-    return idle_cluster
+def cluster(tmp_path):
+    with Cluster(tmp_path, http=True) as cluster:
+        yield cluster.start()
 
 
 def requests_of(cluster, puts):
@@ -37,11 +33,6 @@ def scraped(cluster):
         for method, count in re.findall(r'_requests_total\{.*method="(.+?)".* (\d+)', text):
             counts[method] += int(count)
     return counts
-
-
-def leader_of(cluster, kv):
-    found = until(lambda: [each.endpoint for each in kv.status() if each.role == "leader"])
-    return next(node for node in cluster.nodes if node.endpoint == found[0])
 
 
 def test_the_nodes_receive_one_call_for_each_write(cluster):
@@ -61,8 +52,7 @@ def test_the_nodes_receive_one_call_for_each_write(cluster):
 def test_a_write_into_a_dead_connection_is_applied_once(cluster):
     """The relay drops the write, and the connection breaks only after the client has sent it."""
     clock = Clock()
-    with Client(cluster.endpoints) as direct:
-        leader = leader_of(cluster, direct)
+    leader = cluster.leader()
     others = [node.endpoint for node in cluster.nodes if node != leader]
     with (
         SharedAddress([leader.endpoint]) as relay,
@@ -74,7 +64,7 @@ def test_a_write_into_a_dead_connection_is_applied_once(cluster):
 
         def kill_once_sent():
             until(lambda: b"count" in relay.dropped)
-            kill([leader])
+            leader.kill()
 
         killer = threading.Thread(target=kill_once_sent)
         killer.start()

@@ -1,16 +1,14 @@
 """Watches on three real nodes miss, repeat and reorder nothing when nodes are killed."""
 
 import asyncio
-import os
-import signal
 from itertools import count
 
 import grpc.aio
 from grpc_wire import failure_of
-from processes import kill, start
 
-from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import eventually
 
 WATCHES, CALLERS = 12, 8
 
@@ -18,7 +16,7 @@ WATCHES, CALLERS = 12, 8
 class Traffic:
     """Callers that write for ever, and watches that resume at the next node when theirs is gone."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.channels = [grpc.aio.insecure_channel(node.endpoint) for node in cluster.nodes]
         self.acknowledged: dict[int, bytes] = {}
         self.seen: list[list[tuple[int, bytes]]] = [[] for _ in range(WATCHES)]
@@ -55,24 +53,19 @@ class Traffic:
                 self.resumed += 1
                 await asyncio.sleep(0.05)
 
-    async def until(self, condition) -> None:
-        async with asyncio.timeout(60):
-            while not condition():
-                await asyncio.sleep(0.01)
-
-    async def through(self, cluster: LocalCluster) -> None:
+    async def through(self, cluster: Cluster) -> None:
         """Kill each node once, under load."""
         writers = [asyncio.create_task(self.write(caller)) for caller in range(CALLERS)]
         watches = [asyncio.create_task(self.watch(watcher)) for watcher in range(WATCHES)]
         for node in cluster.nodes:
             wanted = len(self.acknowledged) + 50
-            await self.until(lambda wanted=wanted: len(self.acknowledged) >= wanted)
-            await asyncio.to_thread(kill, [node])
-            await asyncio.to_thread(start, cluster)
+            await eventually(lambda wanted=wanted: len(self.acknowledged) >= wanted)
+            await asyncio.to_thread(node.kill)
+            await asyncio.to_thread(cluster.start)
         self.stopping = True
         await asyncio.gather(*writers)
         last = max(self.acknowledged)
-        await self.until(lambda: all(seen and seen[-1][0] >= last for seen in self.seen))
+        await eventually(lambda: all(seen and seen[-1][0] >= last for seen in self.seen))
         for task in watches:
             task.cancel()
         await asyncio.gather(*watches, return_exceptions=True)
@@ -80,7 +73,7 @@ class Traffic:
             await channel.close()
 
 
-def test_no_watch_misses_an_event_when_nodes_are_killed(cluster: LocalCluster) -> None:
+def test_no_watch_misses_an_event_when_nodes_are_killed(cluster: Cluster) -> None:
     async def run() -> Traffic:
         traffic = Traffic(cluster)
         await traffic.through(cluster)
@@ -94,10 +87,9 @@ def test_no_watch_misses_an_event_when_nodes_are_killed(cluster: LocalCluster) -
 
 
 def test_a_node_without_a_leader_ends_watches_with_the_revision_to_resume_from(
-    cluster: LocalCluster,
+    cluster: Cluster,
 ) -> None:
     alone, *others = cluster.nodes
-    pids = [pid for node in others if (pid := node.pid()) is not None]
 
     async def run() -> dict[str, str]:
         async with grpc.aio.insecure_channel(alone.endpoint) as channel:
@@ -105,8 +97,8 @@ def test_a_node_without_a_leader_ends_watches_with_the_revision_to_resume_from(
                 watch_pb2.WatchRequest(prefix=b"")
             )
             assert (await call.read()).revision == 1
-            for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
+            for node in others:
+                node.pause()
             try:
                 async with asyncio.timeout(15):
                     while True:
@@ -114,10 +106,6 @@ def test_a_node_without_a_leader_ends_watches_with_the_revision_to_resume_from(
             except grpc.aio.AioRpcError as error:
                 return failure_of(error).metadata
 
-    try:
-        metadata = asyncio.run(run())
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
+    metadata = asyncio.run(run())
 
     assert metadata == {"outcome": "NOT_APPLIED", "resume_revision": "2"}

@@ -13,6 +13,8 @@ from fcntl import F_DUPFD_CLOEXEC, fcntl
 from pathlib import Path
 from typing import Any
 
+from tests.harness.waiting import until
+
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome")
 ANSWER_SECONDS = 60.0
 """A cold start on a busy machine takes most of it."""
@@ -115,10 +117,11 @@ class Page:
         return answer["result"].get("value")
 
     def until(self, expression: str) -> None:
-        deadline = time.monotonic() + ANSWER_SECONDS
-        while not self.tell(expression):
-            assert time.monotonic() < deadline, f"never: {expression}; {self.complaints}"
-            time.sleep(LOOK_SECONDS)
+        try:
+            until(lambda: self.tell(expression), what=expression)
+        except AssertionError as error:
+            error.add_note(f"The browser reported: {self.complaints}")
+            raise
 
     @property
     def drawn(self) -> dict[str, str]:

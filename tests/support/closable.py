@@ -1,10 +1,7 @@
 """Waiting until a new cluster can switch access control on."""
 
-from waiting import until
-
 from kvraft_client import Client
-
-LIMIT_S = 60.0
+from tests.harness.waiting import LIMIT_S, until
 
 
 def wait_until_closable(endpoints: str, **options) -> None:
@@ -14,6 +11,4 @@ def wait_until_closable(endpoints: str, **options) -> None:
     """
     for endpoint in endpoints.split(","):
         with Client(endpoint, token="", timeout=LIMIT_S, **options) as kv:
-            until(
-                lambda: all("lock itself out" in it for it in kv.access.status().obstacles), LIMIT_S
-            )
+            until(lambda: all("lock itself out" in it for it in kv.access.status().obstacles))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvraft_chaos.machine import free_ports
+from tests.harness.waiting import until
 
 MANUAL = Path(__file__).resolve().parents[2] / "docs/http.md"
 BINARY = shutil.which("nginx", path="/usr/sbin:/usr/local/sbin:/usr/bin:/usr/local/bin")
@@ -70,8 +71,8 @@ def running(settings: str, folder: Path, port: int) -> Iterator[None]:
     file.write_text(settings)
     with subprocess.Popen([BINARY, "-p", folder, "-c", file, "-e", "stderr"]) as process:
         try:
-            while not is_open(port):
-                assert process.poll() is None, "nginx does not take these settings"
+            until(lambda: is_open(port) or process.poll() is not None)
+            assert process.poll() is None, "nginx does not take these settings"
             yield
         finally:
             process.terminate()

@@ -1,0 +1,23 @@
+"""Steps for the tests that upgrade a running cluster."""
+
+from kvraft.core.versions import RELEASES
+from tests.harness.waiting import LIMIT_S, until
+
+VERSIONS = {release: version for version, release in RELEASES.items()}
+"""The newest cluster version that each release supports."""
+
+
+def in_use(node):
+    """Return the cluster version according to a node. Release 0.1 reports none."""
+    with node.client() as kv:
+        return kv.status(timeout=LIMIT_S)[0].command_version
+
+
+def install(release, *nodes):
+    """Restart nodes with a release, or with this code for None, and wait until they serve."""
+    for node in nodes:
+        node.stop()
+        node.release = release
+        node.start()
+    for node in nodes:
+        until(node.is_ready)
