@@ -51,8 +51,10 @@ def dev_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 def _forked_nodes() -> Iterator[None]:
     """Also fork the nodes that the product starts from this process."""
 
-    def fork(command, env, stderr, **_options):
-        return ForkedNode(command, env, stderr)
+    def fork(command, env, stderr, **options):
+        if tuple(command[:4]) == chaos_cluster.KVRAFT and "LD_PRELOAD" not in env:
+            return ForkedNode(command, env, stderr)
+        return subprocess.Popen(command, env=env, stderr=stderr, **options)
 
     with pytest.MonkeyPatch.context() as patch:
         for module in local_cluster, chaos_cluster:

@@ -1,61 +1,23 @@
-"""The client and HTTP ports of real nodes: TLS settings, HTTP on both ports, and bursts."""
+"""The client and HTTP ports of real nodes: TLS settings, HTTP on both ports, and limits."""
 
 import re
-import resource
-import selectors
 import shutil
-import socket
 import ssl
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
 import pytest
 import trustme
 from command_line import kvraft
+from listeners import PROBE, Site, context_of, dial, ports
 
-from kvraft.node.server import allow_open_files
 from kvraft_client import Client, KvraftError
 from tests.harness.waiting import LIMIT_S, until
 
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-
-BURST = 1_000
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
-"""The HTTP/2 preface, with an empty SETTINGS frame."""
-PONG = bytes([0, 0, 8, 6, 1, 0, 0, 0, 0]) + bytes(8)
-PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-
-
-class Site:
-    """Nodes with an HTTP port and a metrics port, and certificates for them and their clients."""
-
-    def __init__(self, machines):
-        self.machines, self.node = machines, machines["n1"]
-        self.folder = folder = machines.folder
-        self.authority = trustme.CA()
-        self.authority.cert_pem.write_to_path(folder / "ca.pem")
-        self.ca = {"ca": str(folder / "ca.pem")}
-        own = self.issue("127.0.0.1", key_type=trustme.KeyType.RSA)
-        self.tls = [f"--client-tls-{part}={path}" for part, path in own.items()]
-
-    def issue(self, name, authority=None, **options):
-        """Return the paths `ca`, `cert` and `key` for a new certificate."""
-        issued = (authority or self.authority).issue_cert(name, **options)
-        cert, key = (str(self.folder / f"{name}.{part}") for part in ("pem", "key"))
-        issued.cert_chain_pems[0].write_to_path(cert)
-        issued.private_key_pem.write_to_path(key)
-        return self.ca | {"cert": cert, "key": key}
-
-    def start_single(self, *flags):
-        self.node.serve("--single", *flags)
-        self.node.logged("serving clients")
-
-
-def ports(node):
-    return ["--http-listen", node.http, "--metrics-listen", node.metrics]
 
 
 @pytest.fixture
@@ -70,18 +32,6 @@ def curl(url, *flags, files=None):
     command = ["curl", "-sS", "--noproxy", "*", "-w", " %{http_version} %{http_code}", *flags, url]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LIMIT_S)
     return done.stderr or done.stdout
-
-
-def context_of(files, alpn):
-    context = ssl.create_default_context(cafile=files["ca"])
-    context.load_cert_chain(files["cert"], files["key"])
-    context.set_alpn_protocols([alpn])
-    return context
-
-
-def dial(address):
-    host, _, port = address.rpartition(":")
-    return socket.create_connection((host, int(port)), LIMIT_S)
 
 
 # -- HTTP on the client port
@@ -219,74 +169,3 @@ def test_connections_above_the_limit_are_logged_and_counted(site):
         assert site.node.metric('kvraft_connections_refused_total{listener="http"}') == 0
     assert site.node.log.count("for clients: the limit of 26 connections is reached") == 1
     site.machines.wait_ready()
-
-
-class Arrival:
-    """A TLS client whose first message is prepared, so that many can be sent at once."""
-
-    def __init__(self, context, request):
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.session = context.wrap_bio(self.incoming, self.outgoing, server_hostname="127.0.0.1")
-        self.request = request
-        with suppress(ssl.SSLWantReadError):
-            self.session.do_handshake()
-
-    def advance(self, sock):
-        """Process the input, and return whether the node has answered the request."""
-        data = sock.recv(1 << 16)
-        assert data, "the node closed the connection"
-        self.incoming.write(data)
-        try:
-            if self.request:
-                self.session.write(self.request)
-                self.request = b""
-            return bool(self.session.read())
-        except ssl.SSLWantReadError:
-            sock.sendall(self.outgoing.read())
-            return False
-
-
-@pytest.mark.parametrize("listener", ["client", "http"])
-def test_a_thousand_tls_connections_at_once_depose_no_leader(site, listener):
-    allow_open_files()
-    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 4 * BURST:
-        pytest.skip("the limit on open files is too low")
-    machines, files = site.machines, site.issue("alice")
-    for machine in machines:
-        machine.start(*ports(machine), *site.tls)
-    with ExitStack() as stack:
-        kv = stack.enter_context(
-            Client([each.endpoint for each in machines], timeout=LIMIT_S, **files)
-        )
-        kv.put("a", "1")
-        for machine in machines:
-            machine.logged("serving metrics")
-        leader, *_ = until(lambda: [each for each in machines if each.metric("kvraft_is_leader")])
-        term = until(lambda: leader.metric("kvraft_term"))
-        is_grpc = listener == "client"
-        address = leader.endpoint if is_grpc else leader.http
-        context = context_of(files, "h2" if is_grpc else "http/1.1")
-        arrivals = [Arrival(context, PREFACE if is_grpc else PROBE) for _ in range(BURST)]
-        selector = stack.enter_context(selectors.DefaultSelector())
-        for arrival in arrivals:
-            selector.register(stack.enter_context(dial(address)), selectors.EVENT_READ, arrival)
-        for key in selector.get_map().values():
-            key.fileobj.sendall(key.data.outgoing.read())
-
-        kv.get("a")
-        assert len(selector.select(0)) < BURST, "a connected client waited for all handshakes"
-        answered = set()
-        while len(answered) < BURST:
-            ready = selector.select(LIMIT_S)
-            assert ready
-            for key, _ in ready:
-                if key.data.advance(key.fileobj):
-                    if is_grpc and key.data in answered:  # a slow burst outlasts the keepalive
-                        key.data.session.write(PONG)
-                        key.fileobj.sendall(key.data.outgoing.read())
-                    answered.add(key.data)
-
-        kv.put("a", "2")
-        connections = f'kvraft_listener_connections{{listener="{listener}"}}'
-        until(lambda: (leader.metric(connections) or 0) >= BURST)
-        assert [until(partial(each.metric, "kvraft_term")) for each in machines] == [term] * 3

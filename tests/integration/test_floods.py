@@ -15,8 +15,8 @@ import raw_http2 as h2
 from flood import WINDOW_S, Flood, Observer, memory_bytes, pour, running
 
 from kvraft.api.common.limits import ServiceLimits, service_limits
-from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, watch_pb2
-from kvraft_client import Client
+from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, lease_pb2, watch_pb2
+from kvraft_client import Client, operations
 from tests.harness.waiting import until
 
 MIB = 1 << 20
@@ -151,11 +151,8 @@ def limited_cluster(machines):
     machines.wait_ready()
     with Client(machines.endpoints, timeout=60) as client:
         client.put("large", bytes(1_000_000))
-    with grpc.insecure_channel(leader_of(machines)[0].endpoint) as channel:
-        put = kv_pb2_grpc.KVServiceStub(channel).Put
-        keys = (b"key/%d" % number for number in range(1_000))
-        for written in [put.future(kv_pb2.PutRequest(key=key), timeout=60) for key in keys]:
-            written.exception()  # a refused write only makes the lists shorter
+        for first in range(0, 1_000, 100):
+            client.txn(then=[operations.put(f"key/{first + at}", b"") for at in range(100)])
     return machines
 
 
@@ -239,5 +236,5 @@ def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, 
         assert (status.role, status.header.raft_term) == (cluster_pb2.ROLE_LEADER, term)
         return True
 
-    until(partial(is_conclusive, 1, 1.0))
-    until(partial(is_conclusive, 300, 2.0))
+    for size in (1, 1.0), (300, 2.0):
+        assert any(is_conclusive(*size) for _ in range(3)), "the machine was too busy to measure"

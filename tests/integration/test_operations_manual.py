@@ -535,7 +535,7 @@ def test_the_installation(site, monkeypatch, source):
     command = "\n".join((create, source or from_checkout, link))
     for typed, instead in {  # with the pip and the dependencies that `make test` has installed
         "-m venv": "-m venv --without-pip",
-        "/opt/kvraft/bin/pip install": "/opt/kvraft/bin/pip install --no-deps",
+        "/opt/kvraft/bin/pip install": "/opt/kvraft/bin/pip install --no-deps --no-compile",
         "/opt/kvraft/bin/pip": "pip --python /opt/kvraft/bin/python",
         "/opt/": f"{site.folder}/",
         "/usr/local": str(site.folder),

@@ -132,6 +132,7 @@ def test_the_client_and_its_integrations_work(system, in_memory):
         system.environment["KVRAFT_ENDPOINTS"] = "memory:"
 
     assert system.python("-c", f"import sys\n{LIBRARY}").startswith("False 1 1\nv\n")
+    del system.environment["KVRAFT_TEST_LIBRARIES"]
     assert "revision" in system.kvraft("snapshot", "check", "backup")
 
 
