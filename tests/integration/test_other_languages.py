@@ -7,9 +7,7 @@ from uuid import uuid4
 
 import grpc
 import pytest
-from processes import kill
 
-from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,
@@ -20,6 +18,7 @@ from kvraft.v1 import (
     lock_pb2,
     lock_pb2_grpc,
 )
+from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/other-languages.md").read_text()
@@ -28,7 +27,7 @@ LIMIT_S = 30.0
 
 
 @pytest.fixture
-def channel(cluster: LocalCluster):
+def channel(cluster: Cluster):
     """One channel to all nodes, with the page's service config."""
     found = re.search(r"^```json\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
     assert found is not None
@@ -52,13 +51,13 @@ def answered(method, request):
                 raise
 
 
-def test_a_count_is_exact_though_the_leader_is_killed(cluster: LocalCluster, channel) -> None:
+def test_a_count_is_exact_though_the_leader_is_killed(cluster: Cluster, channel) -> None:
     keys = kv_pb2_grpc.KVServiceStub(channel)
     status = cluster_pb2_grpc.ClusterServiceStub(channel).Status
     for number in range(1, 61):
         if number == 20:
             leader = answered(status, cluster_pb2.StatusRequest()).leader
-            kill([node for node in cluster.nodes if node.name == leader])
+            cluster.kill([node for node in cluster.nodes if node.name == leader])
         one_more = kv_pb2.UpdateRequest(
             key=b"count", actions=[kv_pb2.Action(add=1)], identity=identity()
         )
