@@ -384,3 +384,13 @@ def test_every_view_is_accessible(console, visit, cluster, tokens, kv, axe, tmp_
             check(f"{number}-{fragment.partition('?')[0]}")
         console.click("Cancel", "dialog")
     assert {scene: found for scene, found in problems.items() if found} == {}
+
+
+def test_a_settled_job_without_a_retention_limit_does_not_expire(console, visit, kv):
+    kv.delete_prefix("kvraft/once/")
+    with pytest.raises(ZeroDivisionError), kv.once("report", key="december") as job:
+        raise ZeroDivisionError
+    visit("runs")
+    console.click("Settle")
+    confirm(console, "Settle", "The run is settled")
+    assert not kv.get(job.marker).lease_id

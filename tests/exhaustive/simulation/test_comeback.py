@@ -17,8 +17,6 @@ WORK_S = 0.0005 * 1_000 / CLIENTS
 """Processor time for a message of a client: half a millisecond on a real node. The few clients here
 cost as much as a thousand.
 """
-CONFIRMED_S = 6.0
-"""Time for the clients to confirm their locks."""
 OUTAGE_S = 3.0
 SERVED_S = 10.0
 
@@ -105,7 +103,6 @@ def test_a_thousand_clients_come_back_without_a_second_outage(seed):
         grpc = Grpc(world.scheduler, world.front, busy)
         clients = [Client(world, grpc, number) for number in range(CLIENTS)]
         world.until(lambda: all(client.lock is not None for client in clients), 60.0)
-        world.run(CONFIRMED_S)
         world.crash(*world.names)
         world.run(OUTAGE_S)
         for client in clients:
