@@ -6,7 +6,8 @@ BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
 SOURCES := benchmarks chaos client console docs kvraft scripts tests conftest.py
 # `make test` runs every directory of tests/ except these. CONTRIBUTING.md explains the tiers.
-SLOW := tests/integration tests/console tests/compat tests/interop tests/frameworks tests/exhaustive
+SLOW := tests/compat chaos tests/frameworks tests/interop tests/console tests/integration tests/exhaustive
+EXCLUSIVE := tests/integration/exclusive
 RELEASE := tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
@@ -46,9 +47,11 @@ lint: ## run ruff, mypy and the import contracts
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
+# Many of these tests wait, so there are more workers than cores. The directories with the longest tests start first.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
-	@$(BIN)/pytest -q -n 4 --dist loadfile --durations 20 chaos $(SLOW)
+	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 --ignore $(EXCLUSIVE) $(SLOW)
+	@$(BIN)/pytest -q $(EXCLUSIVE)
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
