@@ -1,10 +1,13 @@
 """The commands of the tutorial, run in a shell in the order of the page."""
 
-from reader import ROOT, new_reader
+from reader import ROOT, new_reader, section
+
+PAGE = "docs/tutorial.md"
 
 
 def test_the_tutorial_does_what_it_says(tmp_path):
+    partition = section(PAGE, "6. Run a partition test")  # tests/readme checks this section
     with new_reader(tmp_path) as reader:
-        reader.follow((ROOT / "docs/tutorial.md").read_text())
+        reader.follow((ROOT / PAGE).read_text().replace(partition, ""))
 
-    assert list(reader.folder.glob("runs/*/timeline.html"))
+        assert [node.pid() for node in reader.cluster.nodes] == [None] * 3

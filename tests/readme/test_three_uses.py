@@ -44,6 +44,8 @@ def test_run_a_partition_test(reader):
 
     assert re.search(r"the majority committed [1-9]", output)
     assert "split-brain" in (reader.folder / re.search(r"report +(.+)", output)[1]).read_text()
+    tutorial = section("docs/tutorial.md", "6. Run a partition test")
+    assert shows(tutorial.split("$ make partition\n")[1].split("```")[0], output)
 
 
 @pytest.mark.parametrize(
