@@ -28,7 +28,7 @@ LONG_TESTS = {
     "compat": "tests/compat",
     "kubernetes-scale": "tests/compat/test_kubernetes_scale.py",
     "frameworks": "tests/frameworks",
-    "mutants": "tests/simulation/test_mutants.py",
+    "exhaustive": "tests/exhaustive",
     "other": "tests",
 }
 """The parts into which the `long` tests are divided. A test belongs to its most specific path."""
@@ -51,11 +51,14 @@ def _long_tests(path: str) -> Part:
     return _pytest("-m", "long", path, *(f"--ignore={each}" for each in nested))
 
 
+def _simulator(*options: str) -> Part:
+    return Part(["-m", "kvraft_chaos.simulation", f"--jobs={os.cpu_count() or 1}", *options])
+
+
 def _campaign(commit: str, *options: str) -> Part:
     """Return a campaign whose seeds follow from the commit, so that each commit gets new ones."""
     first = int(commit[:6], 16) * SEEDS + 1
-    seeds, jobs = f"--seeds={first}-{first + SEEDS - 1}", f"--jobs={os.cpu_count() or 1}"
-    return Part(["-m", "kvraft_chaos.simulation", seeds, jobs, "--keep=runs/failures", *options])
+    return _simulator(f"--seeds={first}-{first + SEEDS - 1}", "--keep=runs/failures", *options)
 
 
 def parts_of(commit: str) -> dict[str, Part]:
@@ -67,6 +70,7 @@ def parts_of(commit: str) -> dict[str, Part]:
         },
         "calls": _pytest("chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
         "fuzz": _pytest("tests/exhaustive/frontends/test_fuzz.py", KVRAFT_FUZZ_SECONDS="1800"),
+        "mutants": _simulator("--mutants"),
         "seeds-default": _campaign(commit),
         "seeds-liveness": _campaign(commit, "--liveness"),
         **{f"seeds-{name}": _campaign(commit, f"--workload={name}") for name in WORKLOAD_NAMES},
