@@ -1,5 +1,6 @@
 """The benchmark runner, with scripted parts: rounds, ratios, tables, the page and exit statuses."""
 
+import asyncio
 import json
 import os
 import time
@@ -7,7 +8,7 @@ import time
 import pytest
 
 from benchmarks import __main__ as runner
-from benchmarks import machine, process, tables
+from benchmarks import machine, one_loop, process, tables
 from benchmarks.catalog import PARTS
 from benchmarks.loads.callers import added
 from benchmarks.part import OWN, Figure, Part, Store
@@ -115,6 +116,22 @@ def test_only_faults_and_errors_of_this_code_fail_a_run(run, own, etcd, status):
 def test_invalid_options_are_refused(arguments):
     with pytest.raises(SystemExit, match="2"):
         runner.parse(arguments.split())
+
+
+def test_a_missing_tool_fails_the_run(monkeypatch):
+    monkeypatch.setattr(runner.tools, "etcd", lambda: runner.tools.require("no-such-program"))
+
+    assert runner.main(["throughput"]) == 1
+
+
+def test_a_run_closes_its_event_loop(run):
+    async def current():
+        return asyncio.get_running_loop()
+
+    loop = one_loop.run(current())
+    assert one_loop.run(current()) is loop
+    run([1], [1])
+    assert loop.is_closed()
 
 
 def test_each_marker_on_the_page_names_a_part_and_has_an_end():
