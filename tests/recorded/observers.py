@@ -92,7 +92,18 @@ class Observer:
         request = {"calls": [{"id": 1, field: call.request}]}
         return await self.over_grpc(call._replace(path=PIPELINE, request=request))
 
+    async def unobserved(self, call):
+        """Make a call only for its effect, in the cheapest way."""
+        await (self.over_grpc if call.path.startswith("/grpc.") else self._call_in_process)(call)
+
     async def in_process(self, call):
+        responses, ended = await self._call_in_process(call)
+        seen = self._decoded(call, responses)
+        if ended is not None and not is_complete(call, responses):
+            seen |= status(ended.code.name, ended.details, ended.trailer)
+        return seen
+
+    async def _call_in_process(self, call):
         responses = []
 
         def receive(response):
@@ -103,11 +114,7 @@ class Observer:
         served = self._closed.in_process_call(call.path, receive, metadata_of(call))
         served.came(self._encoded(call))
         served.came(None)
-        ended = await (running := asyncio.create_task(served.run()))
-        seen = self._decoded(call, responses)
-        if ended is not None and not is_complete(call, responses):
-            seen |= status(ended.code.name, ended.details, ended.trailer)
-        return seen
+        return responses, await (running := asyncio.create_task(served.run()))
 
     async def over_http(self, call):
         return await asyncio.to_thread(self._call_http, await self._closed.address("http"), call)

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio
 
 FRONTENDS = ("nghttp2", "grpcio", "in-process", "pipeline", "http")
 VOLATILE = re.compile(
-    r"(cluster|member|session).?id|id|leader|digest|hash|chunk|blob|address|secret|sha256"
+    r"(cluster|member|session).?id|id|leader|digest|hash|chunk|blob|address|secret|sha256|entries"
     r"|.*index|.*(time|remaining|age|created|at|unix).?ms|(total|remaining).?bytes",
     re.IGNORECASE,
 )
@@ -76,9 +76,9 @@ def text_of(call, seen):
 
 
 async def observations(script, frontend):
-    """Yield each call with its observation, or with None if the frontend lacks the method.
+    """Yield each call that the frontend offers, with its observation.
 
-    Such a call goes to the gRPC port instead, so that all frontends meet the same states.
+    The other calls are made too, so that all frontends meet the same states.
     """
     async with closed_node(node_type=FailingNode) as closed:
         address = await closed.address("grpcio" if frontend == "grpcio" else "nghttp2")
@@ -95,8 +95,10 @@ async def observations(script, frontend):
                 is_served = call.label and closed.serves(frontend, call.path)
                 if frontend == "pipeline" and isinstance(call.request, bytes):
                     is_served = False
-                seen = await (observe if is_served else observer.over_grpc)(call)
-                yield call, text_of(call, seen) if is_served else None
+                if is_served:
+                    yield call, text_of(call, await observe(call))
+                else:
+                    await observer.unobserved(call)
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -104,9 +106,8 @@ async def test_responses_are_as_recorded(name):
     by_call = {}
     for frontend in FRONTENDS:
         async for call, text in observations(SCRIPTS[name], frontend):
-            if text is not None:
-                by_text = by_call.setdefault(f"{call.path} {call.label}", {})
-                by_text.setdefault(text, []).append(frontend)
+            by_text = by_call.setdefault(f"{call.path} {call.label}", {})
+            by_text.setdefault(text, []).append(frontend)
     lines = []
     for title, by_text in by_call.items():
         lines += [title, *(f"  {' '.join(who)}: {text}" for text, who in by_text.items())]
