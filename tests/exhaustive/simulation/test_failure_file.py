@@ -7,18 +7,17 @@ import sys
 
 import pytest
 
-from kvraft_chaos.simulation import campaign, failure_file, runs
+from kvraft_chaos.simulation import campaign, failure_file
 from kvraft_chaos.simulation.__main__ import main
 
-MUTANT = "normalise_appends"
+MUTANT, SEED = "hold_acks_for_disk", 1
 
 
 @pytest.fixture(scope="module")
 def failure(played):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(runs, "run_seed", played)
         patch.setattr(failure_file, "run_seed", played)
-        _, run = runs.first_failing(range(4, 20), mutant=MUTANT)
+        run = played(SEED, mutant=MUTANT)
         return failure_file.describe(run, MUTANT, note="found on purpose", runs_max=6)
 
 
