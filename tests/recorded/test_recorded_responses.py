@@ -97,6 +97,8 @@ async def observations(script, frontend):
                     is_served = False
                 if is_served:
                     yield call, text_of(call, await observe(call))
+                elif frontend == "http":  # the recorded refusals are counted by client address
+                    await observer.over_grpc(call)
                 else:
                     await observer.unobserved(call)
 

@@ -1,6 +1,7 @@
 """Every mutant is detected by its schedule, and undone completely."""
 
 import sys
+import warnings
 from functools import cached_property
 from types import ModuleType
 
@@ -29,8 +30,8 @@ def product():
     modules = [module for name, module in sys.modules.items() if name.startswith(ours)]
     owners = {id(each): each for module in modules for each in (module, *vars(module).values())}
     namespaces = [vars(each) for each in owners.values() if isinstance(each, type | ModuleType)]
-    # After a failed test, pytest stores the exception's type in `sys.last_type`.
-    namespaces = [each for each in namespaces if each is not vars(sys)]
+    # pytest itself changes `sys.last_type` and the hooks of `warnings`.
+    namespaces = [it for it in namespaces if it is not vars(sys) and it is not vars(warnings)]
     return [
         (namespace, name, value)
         for namespace in namespaces
