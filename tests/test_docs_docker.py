@@ -1,4 +1,4 @@
-"""Checks of the manual's Docker commands that need no engine. `make containers` runs them."""
+"""Checks of the manual's Docker commands that need no engine. `make release` runs them."""
 
 import re
 import shlex

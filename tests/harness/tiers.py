@@ -10,7 +10,6 @@ import pytest
 
 ALLOWED_SKIPS = {
     "*/test_compose.py::test_compose_reads_the_file_*": "CI does not require Docker.",
-    "*/test_other_python.py::*": "It needs a second Python version with all dependencies.",
     "*/test_tcp.py::test_a_lost_packet_is_sent_*": "Linux has the socket option only since 6.15.",
     "*/test_jepsen_verdicts.py::*": "The public histories are not part of the repository.",
     "*::test_a_type_alias_is_followed": "It needs Python 3.12; scripts/versions.sh runs it.",

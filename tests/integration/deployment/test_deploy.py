@@ -1,4 +1,4 @@
-"""The decisions of `kvraft-deploy` that need no cluster. `make containers` runs the rest."""
+"""The decisions of `kvraft-deploy` that need no cluster. `make release` runs the rest."""
 
 import copy
 import io

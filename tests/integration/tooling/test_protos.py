@@ -109,7 +109,7 @@ assert error_pb2.ErrorInfo.FromString(info.SerializeToString()).metadata["outcom
 
 
 def test_the_generated_code_runs_without_a_warning() -> None:
-    """`make versions` asks this of the other versions of protobuf."""
+    """scripts/versions.sh also runs this test with the other versions of protobuf."""
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", ROUND_TRIP],
         capture_output=True,
