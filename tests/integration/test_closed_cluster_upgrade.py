@@ -105,9 +105,11 @@ class Site:
             with Client(endpoint, ca=self.ca, timeout=LIMIT_S, **credential) as kv:
                 return rights_of(kv)
 
+        # Only 0.4 created etcd users whom a certificate's DNS name identifies.
+        expected = EXPECTED | ({} if self.machines.release == "0.4" else {"etcd DNS name": None})
         with ThreadPoolExecutor(4) as pool:
             found = pool.map(probe, self.credentials.values())
-            assert dict(zip(self.credentials, found, strict=True)) == EXPECTED, name
+            assert dict(zip(self.credentials, found, strict=True)) == expected, name
 
 
 def rights_of(kv: Client) -> Rights | None:
