@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import trustme
-from tests.harness.cluster import Cluster
 
 from tests.compat.programs import LIMIT_S, environment
 from tests.harness import tools
+from tests.harness.cluster import Cluster
 
 
 def issue_certificates(folder: Path, *users: str, authority: trustme.CA | None = None) -> Path:

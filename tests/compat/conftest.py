@@ -5,11 +5,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from tests.harness.cluster import Cluster, Tls
 
 from tests.compat.leader_kills import leaders_killed
 from tests.compat.programs import LIMIT_S
 from tests.harness import tools
+from tests.harness.cluster import Cluster, Tls
 
 TIMEOUT_S = 1200
 """The first test that needs a program also installs or compiles it."""

@@ -11,12 +11,12 @@ from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
 
 import trustme
-from tests.harness.cluster import Cluster
-from tests.harness.waiting import until
 
 from tests.compat import manual
 from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.programs import LIMIT_S, addresses, environment
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 LOST_CONNECTION = re.compile(r"error reading from server|connection (reset|refused)|broken pipe")
 """The API server reports these errors if a node of the store is killed during a call to it."""

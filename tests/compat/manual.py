@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from doc_examples import blocks
+
 from tests.harness.cluster import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -3,10 +3,9 @@
 import os
 import re
 
-from tests.harness.cluster import Cluster, Node
-
 from kvraft_chaos.machine import free_ports
 from tests.harness import waiting
+from tests.harness.cluster import Cluster, Node
 
 LIMIT_S = 2 * waiting.LIMIT_S
 """Kubernetes and Patroni back off for many seconds after a failure."""

@@ -6,12 +6,11 @@ import struct
 import subprocess
 from contextlib import suppress
 
-from tests.harness.waiting import until
-
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from tests.compat.programs import LIMIT_S, environment
 from tests.harness import tools
+from tests.harness.waiting import until
 
 SETTINGS = """shop.test:{port} {{
     bind 127.0.0.1

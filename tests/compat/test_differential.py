@@ -8,7 +8,6 @@ import time
 from contextlib import ExitStack, closing
 
 import pytest
-from tests.harness.waiting import until
 
 from kvraft.etcd import auth_pb2, election_pb2, lease_pb2, lock_pb2, maintenance_pb2
 from kvraft.etcd.kv_pb2 import (
@@ -27,6 +26,7 @@ from kvraft.etcd.watch_pb2 import WatchResponse
 from tests.compat.programs import endpoints_of
 from tests.compat.random_steps import RandomSteps
 from tests.compat.store_pair import ALL_KEYS, Difference, StorePair, nested_messages, txn
+from tests.harness.waiting import until
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("KVRAFT_TEST_SEEDS", "1-5").split("-"))
 STEPS = 500

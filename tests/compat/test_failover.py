@@ -9,12 +9,12 @@ import time
 from collections import Counter
 
 import pytest
-from tests.harness.cluster import Cluster
-from tests.harness.waiting import until
 
 from tests.compat.leader_kills import Kill, leaders_killed
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 COUNTER = "watched/counter"
 LOCKS = ("mutex", "election")

@@ -12,8 +12,6 @@ from contextlib import ExitStack
 import pytest
 from certificate_files import certificates
 from command_line import kvraft
-from tests.harness.cluster import Cluster, Tls
-from tests.harness.waiting import until
 
 from kvraft.cli.data.migration import copying
 from kvraft.cli.data.migration.access import Access
@@ -24,6 +22,8 @@ from kvraft.etcd import kv_pb2
 from kvraft_client import Client
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
+from tests.harness.cluster import Cluster, Tls
+from tests.harness.waiting import until
 
 LEASE = 0x694D77AA9E38260F
 PATIENT = ("--timeout", "60")

@@ -11,7 +11,6 @@ from contextlib import closing
 from urllib.parse import quote
 
 import pytest
-from tests.harness.waiting import until
 
 from tests.compat.kubernetes_control_plane import (
     STORE_FAILURE,
@@ -21,6 +20,7 @@ from tests.compat.kubernetes_control_plane import (
 )
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
+from tests.harness.waiting import until
 
 NAMESPACES = "/api/v1/namespaces"
 PODS, MAPS, EVENTS = (f"{NAMESPACES}/shop/{each}" for each in ("pods", "configmaps", "events"))

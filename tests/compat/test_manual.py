@@ -9,11 +9,11 @@ import yaml
 from closable import wait_until_closable
 from command_line import kvraft
 from guide import Page, Shell, addresses_of
-from tests.harness.cluster import Cluster
 
 from tests.compat import manual
 from tests.compat.programs import environment
 from tests.harness import tools
+from tests.harness.cluster import Cluster
 
 PAGE = Page("etcd.md")
 (CONNECT,) = PAGE.take("Connecting")

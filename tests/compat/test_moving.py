@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 import trustme
-from tests.harness.waiting import until
 
 from tests.compat import manual
 from tests.compat.access import Access, issue_certificates, tls_options
@@ -25,6 +24,7 @@ from tests.compat.leader_kills import in_background
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.compat.test_patroni import LOGIN, Member, replicate_a_row
 from tests.harness import tools
+from tests.harness.waiting import until
 
 GUIDE = (manual.ROOT / "docs/moving-from-etcd.md").read_text()
 SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))

@@ -17,13 +17,13 @@ import postgres_programs
 import pytest
 import yaml
 from guide import Page, Shell
-from tests.harness.waiting import until
 
 from tests.compat import manual
 from tests.compat.access import Access
 from tests.compat.leader_kills import in_background
 from tests.compat.programs import LIMIT_S, addresses, environment
 from tests.harness import tools
+from tests.harness.waiting import until
 
 TTL_S = 20
 """The shortest leader lease that Patroni accepts."""

@@ -7,13 +7,13 @@ from contextlib import contextmanager
 import grpc
 import nginx
 import pytest
-from tests.harness.waiting import until
 
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
 from kvraft_chaos.machine import free_ports
 from tests.compat.access import issue_certificates
 from tests.compat.programs import environment
 from tests.harness import tools
+from tests.harness.waiting import until
 
 CADDY = """{{
     admin off

@@ -30,9 +30,10 @@ from kubernetes_namespace import (
     started_at,
     uids,
 )
+from writer_checks import Writer
+
 from tests.harness.releases import LAST_RELEASE, text_of
 from tests.harness.waiting import until
-from writer_checks import Writer
 
 pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),

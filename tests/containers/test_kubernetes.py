@@ -25,9 +25,10 @@ from kubernetes_namespace import (
     started_at,
     uids,
 )
+from writer_checks import PARTITION_S, Writer
+
 from tests.harness.releases import text_of
 from tests.harness.waiting import until
-from writer_checks import PARTITION_S, Writer
 
 OLD_IMAGE = os.environ.get("KVRAFT_TEST_OLD_IMAGE") or IMAGE
 pytestmark = [

@@ -1,6 +1,7 @@
 """Real nodes for the integrations, and the releases that run beside this code."""
 
 import pytest
+
 from tests.harness.cluster import Cluster
 from tests.harness.releases import LAST_RELEASE
 

@@ -11,10 +11,10 @@ from fenced_rows import LIMIT_S, Database, FencedRowTests
 from postgres import postgres  # noqa: F401 - a fixture
 from psycopg.errors import SerializationFailure
 from psycopg.rows import dict_row
-from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, StaleFence
 from kvraft_client.recipes import AsyncFencedRow
+from tests.harness.waiting import until
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 FORMER, CURRENT = ("counter", 1), ("counter", 2)

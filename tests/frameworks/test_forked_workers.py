@@ -11,10 +11,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from tests.harness.cluster import Cluster
-from tests.harness.waiting import until
 
 from kvraft_client.testing import LocalCluster
+from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 
 APPLICATION = """
 import json, os

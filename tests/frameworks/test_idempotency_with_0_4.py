@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from shared_node import node, nodes  # noqa: F401 - fixtures
+
 from tests.harness.releases import environment_of
 
 WORKER = """

@@ -11,6 +11,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+
 from tests.harness.releases import environment_of, folder_of
 
 PROGRAM = Path(__file__).parents[1] / "support/idempotent_worker.py"

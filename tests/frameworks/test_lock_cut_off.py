@@ -11,11 +11,11 @@ from contextlib import ExitStack
 import pytest
 from cut_network import Cut, CutNetwork
 from shell_jobs import machine  # noqa: F401 - a fixture
-from tests.harness.waiting import until
 
 from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.renewals import INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import grace_period
+from tests.harness.waiting import until
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 STUBBORN = """

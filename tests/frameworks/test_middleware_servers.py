@@ -5,9 +5,6 @@ from random import Random
 
 import pytest
 from served_shop import PARTS
-from tests.harness.cluster import Cluster
-from tests.harness.releases import environment_of
-from tests.harness.waiting import until
 from web_servers import (
     TIMEOUT_S,
     WITHOUT_CHUNKED_REQUESTS,
@@ -19,6 +16,9 @@ from web_servers import (
 )
 
 from kvraft_client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
 
 SEEDS = 100
 KINDS = "whole", "stream", "file"

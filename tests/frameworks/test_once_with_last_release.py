@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 from shell_jobs import machine  # noqa: F401 - a fixture
+
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 

@@ -19,13 +19,13 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, Client, ConditionFailed, LockTimeout, OutcomeUnknown
 from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import idempotent
 from kvraft_client.settings import Settings
+from tests.harness.waiting import until
 
 MANUAL = Path(__file__).resolve().parents[2] / "docs/client.md"
 SECRET = "4111111111111111"

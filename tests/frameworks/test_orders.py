@@ -19,14 +19,14 @@ import psycopg
 import pytest
 from command_line import kvraft
 from postgres import postgres  # noqa: F401 - a fixture
-from tests.harness.cluster import Cluster
-from tests.harness.releases import LAST_RELEASE, environment_of
-from tests.harness.waiting import until
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from kvraft_client.idempotency import Runs
+from tests.harness.cluster import Cluster
+from tests.harness.releases import LAST_RELEASE, environment_of
 from tests.harness.tools import require
+from tests.harness.waiting import until
 
 ORDERS = int(os.environ.get("KVRAFT_ORDERS", "1000"))
 LIMIT_S = 300.0

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tests.harness.cluster import Cluster
-from tests.harness.releases import environment_of, folder_of
-from tests.harness.waiting import LIMIT_S, until
 
 from kvraft_client import AsyncClient, Client, KvraftError, actions, operations
 from kvraft_client.recipes import AsyncQueue, Queue
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of, folder_of
+from tests.harness.waiting import LIMIT_S, until
 
 TTL_S = 2.0
 SETTINGS = {"tries": 20, "pause": 1.0, "ttl": TTL_S}

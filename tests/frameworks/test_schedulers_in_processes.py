@@ -8,6 +8,7 @@ from datetime import datetime
 from itertools import pairwise
 
 import pytest
+
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 

@@ -29,9 +29,9 @@ from typing import NamedTuple
 from google.protobuf.descriptor_pool import Default
 from google.protobuf.message_factory import GetMessageClass
 from grpc import StatusCode
-from tests.harness.waiting import LIMIT_S
 
 from kvraft.v1 import error_pb2
+from tests.harness.waiting import LIMIT_S
 
 CODES = {code.value[0]: code for code in StatusCode}
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import nginx
 import trustme
 from cryptography.hazmat.primitives import serialization as formats
-from tests.harness.cluster import Cluster, Node, Tls
-from tests.harness.waiting import until
 
 from kvraft_chaos.machine import free_ports
+from tests.harness.cluster import Cluster, Node, Tls
+from tests.harness.waiting import until
 from tests.interop.drivers import Target
 
 CLUSTER = "shop"

@@ -6,10 +6,10 @@ from base64 import b64encode
 from uuid import uuid4
 
 import pytest
-from tests.harness.waiting import LIMIT_S
 
 from kvraft.api.services import SERVICES
 from tests.harness import tools
+from tests.harness.waiting import LIMIT_S
 from tests.interop.servers import NODES, PROXIES
 
 pytestmark = pytest.mark.timeout(900)  # the first test downloads and compiles grpcurl

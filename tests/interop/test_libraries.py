@@ -9,13 +9,13 @@ from uuid import uuid4
 import pytest
 from grpc import StatusCode
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
-from tests.harness.waiting import until
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1.kv_pb2 import CompareAndSetRequest, Expect, GetRequest, PutRequest
 from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
 from kvraft.v1.watch_pb2 import WatchRequest
 from tests.harness.tools import GRPC_CLIENTS
+from tests.harness.waiting import until
 from tests.interop.servers import CLUSTER, NODES, PROXIES, connections, restart
 
 pytestmark = pytest.mark.timeout(900)  # the first test of a client downloads and compiles it

@@ -6,9 +6,9 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 
 import pytest
+
 from tests.harness.releases import RELEASES, environment_of, folder_of
 from tests.harness.waiting import LIMIT_S
-
 from tests.interop.servers import restart
 
 PROGRAM = Path(__file__).with_name("released_program.py")

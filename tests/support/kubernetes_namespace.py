@@ -14,8 +14,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from tests.harness.waiting import until
 from writer_checks import Application
+
+from tests.harness.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 CONTEXT = os.environ.get("KVRAFT_TEST_KUBE_CONTEXT", "")

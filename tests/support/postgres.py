@@ -7,6 +7,7 @@ import tempfile
 import psycopg
 import pytest
 from postgres_programs import programs, unprivileged
+
 from tests.harness.waiting import until
 
 

@@ -13,6 +13,7 @@ from http.client import HTTPResponse
 from pathlib import Path
 
 from served_shop import receipt
+
 from tests.harness.waiting import until
 
 TIMEOUT_S = 120

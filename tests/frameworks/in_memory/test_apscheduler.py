@@ -25,7 +25,6 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 from apscheduler_differential import difference
-from tests.harness.waiting import eventually, until
 
 from kvraft_client import Client, InvalidRequest
 from kvraft_client import operations as op
@@ -35,6 +34,7 @@ from kvraft_client._scheduling.identity import describe
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of
 from kvraft_client.idempotency import Runs, this_run
+from tests.harness.waiting import eventually, until
 
 NEVER_LATE = {"misfire_grace_time": None}
 """However busy the machine is."""

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
-from tests.harness.waiting import until
 
 from kvraft_client import Client
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor
 from kvraft_client.schedules import Schedule
+from tests.harness.waiting import until
 
 STOPS = ["remove_job", "pause_job", "remove_all_jobs"]
 """Each takes "default", which is the job's ID and the alias of its job store."""

@@ -10,7 +10,6 @@ from functools import wraps
 
 import pytest
 from pydantic import BaseModel, Field
-from tests.harness.waiting import be_patient, until
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import (
@@ -34,6 +33,7 @@ from kvraft_client.idempotency import (
     this_run,
 )
 from kvraft_client.idempotency.wsgi import IdempotencyMiddleware
+from tests.harness.waiting import be_patient, until
 
 
 @pytest.fixture(params=["function", "coroutine"])

@@ -14,12 +14,12 @@ from itertools import count
 import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
-from tests.harness.waiting import until
 from web_apps import Asgi, Wsgi
 
 from kvraft_client import PermissionDenied, recipes, shared
 from kvraft_client.idempotency import asgi, idempotent, requests, wsgi
 from kvraft_client.settings import Settings
+from tests.harness.waiting import until
 
 KEYS = count()
 

@@ -13,12 +13,12 @@ from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
 from django.test import override_settings
 from fastapi import Depends
-from tests.harness.waiting import until
 from web_apps import Asgi, Wsgi, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import Client, OutcomeUnknown
 from kvraft_client.idempotency import asgi, wsgi
+from tests.harness.waiting import until
 
 PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)

@@ -11,10 +11,10 @@ from zoneinfo import ZoneInfo
 import command_line
 import pytest
 import time_machine
-from tests.harness.waiting import until
 
 from kvraft_client.idempotency import idempotent
 from kvraft_client.marks import new_record
+from tests.harness.waiting import until
 
 
 def kvraft(*words):

@@ -5,10 +5,10 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from tests.harness.waiting import until
 
 from kvraft_client import Client, InvalidRequest, KeyReused, actions, operations
 from kvraft_client.recipes import Bookings, Queue
+from tests.harness.waiting import until
 
 
 @pytest.fixture

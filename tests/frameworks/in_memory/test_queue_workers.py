@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from tests.harness.waiting import until
 
 from kvraft_client import AsyncClient, Client, ClientClosed, StaleFence, Unavailable, operations
 from kvraft_client.actions import add
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncQueue, Effect, Queue, RateLimiter, Saga, Step, WorkQueue
+from tests.harness.waiting import until
 
 LIMIT_S = 60.0
 COUNT = operations.update("count", add(1))

@@ -6,10 +6,10 @@ from threading import Event, Thread
 from threading import enumerate as enumerate_threads
 
 import pytest
-from tests.harness.waiting import own_time, until
 
 from kvraft_client import Client, Unavailable, Watch, shared
 from kvraft_client.settings import Settings
+from tests.harness.waiting import own_time, until
 
 
 @pytest.fixture
