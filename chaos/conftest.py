@@ -48,9 +48,9 @@ def cluster(tmp_path, proxies, progress):
         yield nodes
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def recipe_cluster(tmp_path_factory, proxies):
-    """One cluster for all recipes; each uses its own keys."""
+    """One cluster for all recipes of a file; each uses its own keys."""
     directory = tmp_path_factory.mktemp("recipes") / "nodes"
     with ChaosCluster(directory, proxies, prefix=f"recipes-{os.getpid()}-") as nodes:
         yield nodes

@@ -15,8 +15,6 @@ CLIENTS = 250
 AT_ONCE = 20
 """Clients that begin at the same time, before the outage."""
 TTL_S = 60.0
-CONFIRMED_S = 6.0
-"""Time for the clients to confirm their locks, of which nothing tells."""
 OUTAGE_S = 3.0
 SERVED_S = 10.0
 WITHIN_S = 90.0
@@ -64,7 +62,6 @@ async def come_back(cluster, progress):
             group.create_task(client.run(endpoints_of(cluster), beginning, outage, over))
         for client in clients:
             await client.holds.wait()
-        await asyncio.sleep(CONFIRMED_S)
         progress(f"{CLIENTS} clients hold a lock and watch a key; killing all nodes")
         for name in cluster.names:
             cluster.kill(name)

@@ -166,8 +166,7 @@ def test_a_link_opens_its_place_in_the_timeline(page, tmp_path):
     assert (page.drawn["from"], page.drawn["to"]) == ("2500000", "3500000")
     assert page.tell("document.getElementById('key').value") == "k2"
     press(page, "ArrowRight")
-    page.until("location.hash !== '#t=2.5-3.5&key=k2'")
-    assert page.tell("location.hash").startswith("#t=2.65")
+    page.until("location.hash.startsWith('#t=2.65')")
 
 
 def test_filtered_operations_stay_visible_as_shadows(page, tmp_path):

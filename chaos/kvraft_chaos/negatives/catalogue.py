@@ -50,9 +50,10 @@ class BlindRetries(Performer):
     """A deliberately wrong client that resends a request whenever its outcome is unknown."""
 
     async def perform(self, call: Call) -> Answer:
-        """Repeat the call until its outcome is known."""
+        """Repeat a call whose outcome is unknown until the call succeeds."""
         answer = await super().perform(call)
-        while answer.type == "info":
+        is_unknown = answer.type == "info"
+        while is_unknown and not answer.ok:
             answer = await super().perform(call)
         return answer
 

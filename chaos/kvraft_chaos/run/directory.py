@@ -115,7 +115,7 @@ MarkType = Literal[
 ]
 """The types of records in `faults.jsonl`. `strike` and `heal` mark the start and end of a fault.
 `lost` and `back` mean that a node became unavailable or available. `voters` lists the voting nodes
-when the probes start; runs of releases before 0.6 had no probes, and have no such record.
+when the run starts; runs of releases before 0.6 had no probes, and have no such record.
 """
 MARK_TYPES = get_args(MarkType)
 VALUES = {"leader": "a term", "busy": "milliseconds"}

@@ -432,6 +432,7 @@ class Runner:
         """
         workload = WORKLOADS[self.plan.workload]()
         self.marks.add("phase", "setup", value=self.cluster.operated_at)
+        self.marks.add("voters", "", nodes=self.cluster.voters())
         with self._observed():
             self._alone("setup", workload.setup(), SETUP_SECONDS)
             self._phase("faults")
@@ -507,7 +508,6 @@ class Runner:
         clients = [
             self._client(str(number), number, script) for number, script in enumerate(scripts)
         ]
-        self.marks.add("voters", "", nodes=self.cluster.voters())
         try:
             for client in clients:
                 loop = self.loops.get()

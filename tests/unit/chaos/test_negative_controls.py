@@ -80,9 +80,11 @@ def cas(expect):
 
 def test_clients_without_identities_retry_until_they_get_an_answer(monkeypatch):
     call = Call("update", "k", {"append": "1;"})
-    store = Store(monkeypatch, UNKNOWN, UNKNOWN, Answer("ok", {}))
+    store = Store(
+        monkeypatch, UNKNOWN, UNKNOWN, Answer("fail", error="unreachable"), Answer("ok", {})
+    )
     assert store.perform(BlindRetries, call).ok
-    assert store.asked == [call] * 3
+    assert store.asked == [call] * 4
 
 
 def test_a_definite_refusal_is_not_sent_again(monkeypatch):
