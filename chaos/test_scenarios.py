@@ -103,6 +103,8 @@ SCENARIOS = {
     ),
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
+LONGER_MS = dict.fromkeys(("fenced-counter", "fenced-counter-http", "register-http"), 9_000)
+"""These scenarios block the clients for most of `RUN_MS`, which leaves too few operations."""
 NOT_SIMULATED = {"clock-jump"}
 
 
@@ -121,7 +123,9 @@ def test_scenario(scenario, proxies, progress, tmp_path):
     plan = Plan(
         workload_of(scenario),
         seed=1,
-        duration_ms=max(RUN_MS, *(step.at_ms + step.for_ms for step in steps)),
+        duration_ms=max(
+            LONGER_MS.get(scenario, RUN_MS), *(step.at_ms + step.for_ms for step in steps)
+        ),
         nodes=NODES,
         steps=tuple(step for step in steps if step.fault not in missing),
         http=scenario.endswith("-http"),
