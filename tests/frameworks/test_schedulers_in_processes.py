@@ -37,6 +37,7 @@ def start(kind, executor, function):
     scheduler.add_job(function, "cron", second="*", args=["cron"], id="cron")
     scheduler.add_job(function, "interval", seconds=1, args=["interval"])
     scheduler.start()
+    note("started", "-")
     return scheduler
 
 async def main():
@@ -59,6 +60,7 @@ from celery import Celery, signals
 app = Celery(os.environ["NAME"], broker="memory://")
 app.conf.beat_scheduler = "kvraft_client.celery:Scheduler"
 app.conf.beat_schedule = {"interval": {"task": "interval", "schedule": 1.0}}
+signals.beat_init.connect(lambda **_: note("started", "-"), weak=False)
 signals.after_task_publish.connect(lambda sender, **_: note(sender, "-"), weak=False)
 
 def stop():
@@ -112,6 +114,8 @@ class Workers:
         return [at for name, at, by in notes if name == job and version in (None, by)]
 
     def wait_for(self, more, version=None):
+        """Wait for more runs after all processes have started. Celery cannot stop before that."""
+        until(lambda: len(self.runs("started")) == len(self.processes), 90)
         before = len(self.runs("interval", version))
         until(lambda: len(self.runs("interval", version)) >= before + more, 90)
 

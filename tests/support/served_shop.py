@@ -45,7 +45,7 @@ class Order:
         for number, part in enumerate(self._parts):
             if number == self._pause_at:
                 self._note("paused")
-                while not self._log.with_suffix(".resume").exists():
+                while not Path(f"{self._log}.resume").exists():
                     yield None
             yield part
         self._note("completed")
