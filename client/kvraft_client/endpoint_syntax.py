@@ -7,6 +7,8 @@ _RESOLVER = re.compile(r"^(dns|ipv4|ipv6):(?=.*:)")
 """The prefix with which a gRPC target can select its name resolver."""
 _SOCKET = re.compile(r"(unix|unix-abstract|vsock):[^/]+")
 """The start of a gRPC target that names a local socket instead of a host."""
+_FOREIGN = re.compile(r"""[/;"'=@]""")
+"""Characters of other notations, such as URLs and the server's NAME=HOST:PORT."""
 _PORT = re.compile(r"0*([0-9]{1,5})")
 _HOST_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?")
 _DOTTED_NUMBERS = re.compile(r"[0-9]+(\.[0-9]+){2,}\.?")
@@ -23,10 +25,23 @@ def endpoint_problem(endpoint: str) -> str | None:
             return f"an IPv6 address needs brackets, [{bare}]:{its_port}"
     if not colon or not port or _is_bracketed_ipv6(address):
         return f"the port is missing; nodes use {_USUAL_PORT} by default"
-    number = _PORT.fullmatch(port)
-    if number is None or not 0 < int(number[1]) < 1 << 16:
+    if not _is_port(port):
         return "the port must be a number from 1 to 65535"
-    return None if _is_bracketed_ipv6(host) or _SOCKET.fullmatch(host) else _host_problem(host)
+    if (_is_bracketed_ipv6(host) or _SOCKET.fullmatch(host)) and not _FOREIGN.search(host):
+        return None
+    return _host_problem(host)
+
+
+def has_host_and_port(endpoint: str) -> bool:
+    """Return whether an endpoint has the form HOST:PORT, even if its host is mistyped."""
+    host, _, port = endpoint.rpartition(":")
+    lacks_brackets = "[" not in host and (_is_ipv6(host) or _is_ipv6(endpoint))
+    return bool(host) and _is_port(port) and not _FOREIGN.search(host) and not lacks_brackets
+
+
+def _is_port(text: str) -> bool:
+    number = _PORT.fullmatch(text)
+    return number is not None and 0 < int(number[1]) < 1 << 16
 
 
 def _host_problem(host: str) -> str | None:

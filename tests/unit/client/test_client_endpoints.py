@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft_client import InvalidRequest
-from kvraft_client.config import parse_endpoints
+from kvraft_client import InvalidRequest, MisleadingUse
+from kvraft_client.config import is_endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(
@@ -71,6 +71,33 @@ def test_other_address_forms_of_grpc_are_passed_on():
         ("*:4379", "valid name"),
         ("node\x1b:4379", "valid name"),
         ("\ufeffnode:4379", "valid name"),
+    ],
+)
+def test_a_mistyped_host_is_skipped_with_a_warning_unless_no_endpoint_is_valid(given, cause):
+    with pytest.warns(MisleadingUse, match=cause) as warned:
+        assert parse_endpoints(f"a:1,{given},b:2,{given}") == ("a:1", "b:2")
+    (warning,) = warned
+    assert repr(given) in str(warning.message)
+    assert warning.filename == __file__
+
+    for endpoints in (given, f"{given},b:2:3"):
+        with pytest.raises(InvalidRequest, match=cause):
+            parse_endpoints(endpoints)
+
+
+@pytest.mark.parametrize("given", ["a:1:2", "a:1,b:2:3", "a:1,b:2", " a:1", "memory:1", ""])
+def test_an_invalid_advertised_endpoint_causes_no_warning(given, recwarn):
+    assert not is_endpoint(given)
+    assert not recwarn
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ("n1=node:4379", "valid name"),
+        ("unix:a;b:4379", "extra colon"),
+        ("[fe80::7%a=b]:4379", "brackets"),
+        ("node:4379:0", "65535"),
         (":4379", "host is missing"),
         ("[::1]", "port is missing"),
         ("node:", "port is missing"),
@@ -78,7 +105,7 @@ def test_other_address_forms_of_grpc_are_passed_on():
         ("http://node:4379", "scheme"),
     ],
 )
-def test_a_mistyped_endpoint_is_refused_with_the_cause(given, cause):
+def test_a_malformed_endpoint_is_refused_even_beside_a_valid_one(given, cause):
     with pytest.raises(InvalidRequest, match=cause) as refused:
         parse_endpoints(f"a:1,{given}")
     assert repr(given) in str(refused.value)
