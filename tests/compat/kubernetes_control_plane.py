@@ -95,7 +95,8 @@ class ControlPlane:
         self._start(
             "kube-controller-manager",
             *("--kubeconfig=kubeconfig", "--secure-port=0", "--kube-api-qps=100"),
-            "--controllers=deployment,replicaset,serviceaccount,namespace",
+            # podgc removes a pod whose deletion a killed node interrupted between its two writes.
+            "--controllers=deployment,replicaset,serviceaccount,namespace,podgc",
             *flags,
         )
 
