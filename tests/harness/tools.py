@@ -180,7 +180,8 @@ def grpc_client(name: str) -> list[str | Path]:
     project = tomllib.loads((TESTS.parent / "pyproject.toml").read_text())["project"]
     (allowed,) = (each for each in project["dependencies"] if each.startswith("grpcio>="))
     wanted = allowed.replace(">=", "==") if name == "grpcio-oldest" else allowed
-    install = sys.executable, *PIP, "--no-compile", "--target=.", wanted
+    python = f"{sys.prefix}/bin/python"  # sys.executable has several names, which change the recipe
+    install = python, *PIP, "--no-compile", "--target=.", wanted
     folder = _installed(name, install, sources=("interop/python/*",))
     # An idle channel reads its socket only at this interval. With the default of 5 s, a busy
     # machine can delay the answer to the node's ping until the node closes the connection.
