@@ -101,7 +101,8 @@ class Probe:
             answer = await self._handlers[call.f](key_of(call).encode(), call.argument)
         except NodeError as error:
             failure = error.failure
-            if failure.code == grpc.StatusCode.DEADLINE_EXCEEDED.name:
+            # A node reports a timeout shortly before the deadline, and with various codes.
+            if time.monotonic() - begun > self._timeout_s / 2:
                 self._set_timeout(2 * self._timeout_s)
             text = f"{failure.reason or NO_RESPONSE}: {failure.message}"
             return Answer("fail" if error.outcome is Outcome.NOT_APPLIED else "info", error=text)

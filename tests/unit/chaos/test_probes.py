@@ -13,23 +13,25 @@ pytestmark = pytest.mark.asyncio
 
 
 class Channel:
-    def __init__(self):
+    def __init__(self, code=grpc.StatusCode.DEADLINE_EXCEEDED):
+        self.code = code
         self.now = self.round_trip_s = 0.0
         self.timeouts = []
 
     def unary_unary(self, _path, _encode, decode):
         async def call(_request, **options):
             self.timeouts.append(options["timeout"])
-            self.now += self.round_trip_s
+            self.now += min(self.round_trip_s, 0.9 * options["timeout"])
             if self.round_trip_s > options["timeout"]:
-                raise CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "too late")
+                raise CallFailed(self.code, "too late")
             return decode(b"")
 
         return call
 
 
-async def test_the_timeout_follows_the_round_trip(monkeypatch):
-    channel = Channel()
+@pytest.mark.parametrize("code", ["DEADLINE_EXCEEDED", "UNAVAILABLE", "UNKNOWN"])
+async def test_the_timeout_follows_the_round_trip(monkeypatch, code):
+    channel = Channel(grpc.StatusCode[code])
     monkeypatch.setattr(probes, "time", SimpleNamespace(monotonic=lambda: channel.now))
     probe = probes.Probe(channel)
 
