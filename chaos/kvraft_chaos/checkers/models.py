@@ -27,6 +27,7 @@ from kvraft_chaos.checkers.linearizability import (
 )
 from kvraft_chaos.checkers.locks import EXCLUSION, check_exclusion, check_fences, check_tokens
 from kvraft_chaos.checkers.model import Model, State, Step, complaint, yes_or_no
+from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.checkers.register import INITIAL, STEPS, Register, model_from
 from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Finding, Verdict
@@ -653,8 +654,10 @@ def _mutex(events: Sequence[Event]) -> list[Finding]:
 def _some(events: Sequence[Event], words: Collection[str], model: str) -> None:
     if not events:
         raise HistoryError("the history is empty")
-    if not any(event.f in words for event in events):
-        said = ", ".join(sorted({event.f for event in events})[:OTHERS_SHOWN])
+    # The probes of a chaos run use registers and locks, whatever its workload is.
+    found = {it.f for it in events if not is_probe(it)} or {it.f for it in events}
+    if found.isdisjoint(words):
+        said = ", ".join(sorted(found)[:OTHERS_SHOWN])
         raise HistoryError(
             f"the history has no {model} operation: expected {', '.join(sorted(words))}; "
             f"found {said}"

@@ -7,6 +7,7 @@ from unittest.mock import MagicMock
 import pytest
 from run_samples import NODES, PLAN, write_run
 
+from kvraft_chaos.checkers import models
 from kvraft_chaos.checkers.probes import check_probes
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Event, HistoryError, encode_event, load
@@ -223,3 +224,12 @@ def test_a_malformed_record_of_links_is_refused(tmp_path):
 
     with pytest.raises(HistoryError, match=r"faults\.jsonl:1"):
         load_marks(directory.faults)
+
+
+def test_probes_do_not_make_a_history_fit_the_wrong_model():
+    workload = [replace(each, key="k") for each in probe("n1", "get", 1, 2)]
+    events = indexed(workload + probe("n1", "acquire"))
+
+    assert {each.verdict for each in models.judge(events, "register")} == {Verdict.VALID}
+    with pytest.raises(HistoryError):
+        models.judge(events, "lock")
