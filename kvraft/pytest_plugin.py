@@ -78,9 +78,22 @@ def _isolated(endpoints: str, patch: pytest.MonkeyPatch, config: pytest.Config) 
     """Point the environment and the application's existing clients to a fixture's endpoints."""
     # An earlier fixture may have set the variable too, for example from a .env file.
     replaced = [*config.stash.get(_OUTER_ENDPOINTS, []), os.environ.get(ENDPOINTS, "")]
-    hide_client_variables(patch)
-    patch.setenv(ENDPOINTS, endpoints)
-    with import_module("kvraft_client.testing.isolation").isolated(endpoints, replaced):
+    undo = patch.undo
+
+    def redirect() -> None:
+        hide_client_variables(patch)
+        patch.setenv(ENDPOINTS, endpoints)
+
+    def undo_and_redirect() -> None:
+        undo()
+        redirect()
+
+    redirect()
+    isolation = import_module("kvraft_client.testing.isolation")
+    with isolation.isolated(endpoints, replaced), pytest.MonkeyPatch.context() as own:
+        # The test shares `patch`, so that all changes of a variable are undone in reverse order.
+        # If the test calls `undo` itself, the shell's cluster must stay hidden.
+        own.setattr(patch, "undo", undo_and_redirect)
         yield
 
 

@@ -223,3 +223,30 @@ def test_it():
     status, said = run(code, python=(sys.executable, "-m", "pytest"))
 
     assert status == 0, said
+
+
+def test_undo_keeps_the_shells_variables_hidden(run, monkeypatch):
+    monkeypatch.setenv("KVRAFT_TOKEN", "shell")
+    code = """
+import os, pytest
+
+SHELL = os.environ["KVRAFT_ENDPOINTS"]
+
+@pytest.fixture
+def earlier(monkeypatch):
+    monkeypatch.setenv("KVRAFT_TOKEN", "earlier")
+
+def test_undo(earlier, monkeypatch, kvraft_store):
+    for _ in range(2):
+        monkeypatch.setenv("SHOP_MODE", "test")
+        monkeypatch.undo()
+        assert os.environ["KVRAFT_ENDPOINTS"] == kvraft_store.endpoints
+        assert os.environ.keys().isdisjoint({"KVRAFT_TOKEN", "SHOP_MODE"})
+    monkeypatch.setenv("KVRAFT_TOKEN", "own")
+
+def test_without_a_fixture():
+    assert (os.environ["KVRAFT_ENDPOINTS"], os.environ["KVRAFT_TOKEN"]) == (SHELL, "shell")
+"""
+    status, said = run(code)
+
+    assert status == 0, said
