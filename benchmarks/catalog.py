@@ -45,3 +45,9 @@ TESTS = {
 WORK = "work"
 GROUPS = {"speed": [*_SPEED], "size": [*_SIZE, *TESTS]}
 NAMES = (*GROUPS, *PARTS, *TESTS, WORK)
+ALIASES = {
+    **dict.fromkeys(("cas", "reads", "unary", "go", "clientv3", "unbatched"), "throughput"),
+    "memory-peers": "memory",
+    "scale": "growth",
+}
+"""The names in the manual of release 0.5, each with the part that includes its measurements."""

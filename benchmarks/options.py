@@ -7,7 +7,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.catalog import GROUPS, NAMES, PARTS, TESTS, WORK
+from benchmarks.catalog import ALIASES, GROUPS, NAMES, PARTS, TESTS, WORK
 from benchmarks.work.operations import OPERATIONS
 from tests.harness.releases import RELEASES
 
@@ -34,7 +34,8 @@ def parse(arguments: list[str] | None) -> Namespace:
     add("--json", type=Path, default=Path("runs/bench.json"), help="raw results (%(default)s)")
     add("--functions", type=count, default=0, metavar="N", help="list `work` by function")
     options = parser.parse_intermixed_args(arguments)
-    options.parts = list(dict.fromkeys(it for x in options.parts for it in GROUPS.get(x, [x])))
+    names = [ALIASES.get(name, name) for name in options.parts]
+    options.parts = list(dict.fromkeys(it for x in names for it in GROUPS.get(x, [x])))
     options.size = dict(options.size)
     for check in (_unknown_names, _conflicts):
         for problem in check(options):

@@ -118,6 +118,12 @@ def test_invalid_options_are_refused(arguments):
         runner.parse(arguments.split())
 
 
+def test_former_names_select_the_parts_that_replaced_them():
+    names = ["cas", "reads", "unary", "go", "clientv3", "unbatched", "memory-peers", "scale"]
+
+    assert runner.parse(names).parts == ["throughput", "memory", "growth"]
+
+
 def test_a_missing_tool_fails_the_run(monkeypatch):
     monkeypatch.setattr(runner.tools, "etcd", lambda: runner.tools.require("no-such-program"))
 
