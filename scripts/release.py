@@ -28,6 +28,7 @@ LONG_TESTS = {
     "compat": "tests/compat",
     "kubernetes-scale": "tests/compat/test_kubernetes_scale.py",
     "frameworks": "tests/frameworks",
+    "schedulers": "tests/frameworks/test_schedulers_beside_the_originals.py",
     "exhaustive": "tests/exhaustive",
     "other": "tests",
 }

@@ -72,6 +72,10 @@ if [ -z "$first" ]; then
     echo "kvraft: no python3.11 or newer on PATH" >&2
     exit 1
 fi
+if [ -n "${CI:-}" ] && [ "$first" = "$last" ]; then
+    echo "kvraft: CI compares two versions of Python, but only $first is on PATH" >&2
+    exit 1
+fi
 unset PYTHONDONTWRITEBYTECODE  # uv compiles nothing in advance
 PYENV_VERSION=$installed "$first" -m venv build/versions/uv
 build/versions/uv/bin/python -m pip install -q --disable-pip-version-check 'uv>=0.13,<0.14'
