@@ -98,7 +98,7 @@ def send_mail(to):
 
 def test_the_comparison_finds_a_dispatcher_that_ignores_running_instances(monkeypatch):
     monkeypatch.setattr(Dispatcher, "_running", lambda *_given: [])
-    assert any(difference(seed)[1] for seed in range(20))
+    assert difference(6)[1]  # a seed whose history has overlapping runs
 
 
 # -- Names

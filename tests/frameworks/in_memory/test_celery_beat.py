@@ -69,7 +69,7 @@ def test_the_comparison_finds_a_scheduler_that_forgets_since_when_an_entry_waits
         def _declare(self):
             pass
 
-    assert any(difference(seed, Forgetful)[1] for seed in range(10))
+    assert difference(0, Forgetful)[1]
 
 
 def test_each_due_task_is_sent_by_one_beat(beats, kv):

@@ -1,6 +1,7 @@
 """Functions that are @idempotent: one effect for each key, whatever happens on the way."""
 
 import asyncio
+import gc
 import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -319,6 +320,7 @@ def test_a_coroutine_that_nobody_awaits_is_not_done(node):
         idempotent("forgetful", key="order")(forgetful)("a")
     with pytest.raises(Unfinished):
         idempotent("forgetful", key="order")(forgetful)("a")
+    gc.collect()  # a traceback holds the coroutine, whose warning must not reach a later test
 
 
 def test_a_call_inside_itself_is_refused(node):
