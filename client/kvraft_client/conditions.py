@@ -240,6 +240,18 @@ after "10". Longer numbers are often years or fixed-width IDs, which sort correc
 """
 
 
+def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ...]) -> bool:
+    """Internal: return whether a clause tests a version or revision for equality with 0.
+
+    Args:
+        target: The clause's target.
+        operator: The clause's operator.
+        operands: The clause's operands.
+    """
+    is_equality = operator in (Operator.EQ, Operator.NE)
+    return is_equality and target in _FROM_ONE and operands == (0,)
+
+
 def warn_of_comparison(clause: Clause, *, is_text: bool = False) -> None:
     """Internal: warn about a comparison that is valid but probably a mistake.
 
@@ -248,7 +260,7 @@ def warn_of_comparison(clause: Clause, *, is_text: bool = False) -> None:
         is_text: Whether the clause was parsed from text, so that the advice must use that syntax.
     """
     target, operator, operands = clause.target, clause.operator, clause.operands
-    if target in _FROM_ONE and operator in (Operator.EQ, Operator.NE) and operands == (0,):
+    if asks_for_zero(target, operator, operands):
         warn(NO_ZERO + ("exists, or not exists" if is_text else "exists(key), or ~exists(key)"))
     if target is Target.VALUE and operator in _ORDERS and any(map(_is_number, operands)):
         advice = "give a number instead of a string" if is_text else "write number(key)"
