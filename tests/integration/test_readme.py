@@ -25,15 +25,17 @@ COMMANDS = (
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_the_examples_of_released_versions_still_run(release, cluster, tmp_path):
+def test_the_examples_of_released_versions_still_run(release, dev_cluster, tmp_path):
     """Programs written by them keep working."""
+    port = dev_cluster.nodes[0].endpoint.rpartition(":")[2]
+    run_shell(["kvraft", "cluster", "start", "--base-port", port], dev_cluster, tmp_path)
     readme = text_of(release, "README.md")
     pages = [readme, text_of(release, "docs/conditions.md")]
     for code in (each for page in pages for each in blocks(page, "python")):
-        assert run_python(code, cluster) or "print(" not in code
+        assert run_python(code, dev_cluster) or "print(" not in code
     for each in commands(readme, "kvraft"):
         if each[1] != "watch":
-            run_shell(each, cluster, tmp_path)
+            run_shell(each, dev_cluster, tmp_path)
 
 
 def test_the_make_targets_exist():

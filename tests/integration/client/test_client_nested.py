@@ -184,6 +184,7 @@ def test_locks_and_leases_can_be_queried_at_any_step(start):
 
         def ask():
             assert (lock.held, one.state, kv.metrics().locks) == (True, "SAFE", 1)
+            lock.check()
 
         assert at_each_step(ask, ask) > 30
 

@@ -104,8 +104,10 @@ test = ["two>=4.5.6,<5", "three==7"]
 OTHER_PYTHON = """#!/bin/sh
 case "$1 $2" in
 --version*) echo Python 3.99 ;;
-"-m venv") mkdir -p "$4/bin"; cp "$0" "$4/bin/python" ;;
--m*) echo "$0 $*" >>asked ;;
+-c*) echo "$0" ;;
+"-m venv") for last; do :; done; mkdir -p "$last/bin"; cp "$0" "$last/bin/python" ;;
+"-m pip") cp "$0" "$(dirname "$0")/uv" ;;
+-m* | "-q pip") echo "$0 $*" >>asked ;;
 esac
 """
 
@@ -130,11 +132,9 @@ def test_the_oldest_and_the_newest_versions_are_tested(checkout: Path, further: 
         *(f"{name}-newest" for name in further),
         "python3.14-newest",
         "python3.12-oldest",
-        "python3.12-oldest",  # the schedulers
-        "python3.12-oldest",  # OpenTelemetry
         oldest_with_protobuf_6,
     ]
-    bound = [Path(words[0]).parts[-3] for words in asked if "-c" in words]
+    bound = [Path(it[it.index("--python") + 1]).parts[-3] for it in asked if "-c" in it]
     assert set(bound) == {"python3.12-oldest"}
     oldest = checkout / "build" / "versions" / "oldest.txt"
     assert oldest.read_text().split() == ["one==1.2", "two==4.5.6"]
