@@ -7,7 +7,8 @@ BIN := .venv/bin
 SOURCES := benchmarks chaos client console docs kvraft scripts tests conftest.py
 # `make test` runs every directory of tests/ except these. CONTRIBUTING.md explains the tiers.
 SLOW := tests/compat chaos tests/frameworks tests/interop tests/console tests/integration tests/exhaustive
-EXCLUSIVE := tests/integration/exclusive
+# These tests run alone, because their clients must react within a node's fixed time limits.
+EXCLUSIVE := tests/integration/exclusive tests/interop/test_libraries.py
 RELEASE := tests/containers
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
@@ -27,7 +28,7 @@ partition: ## partition a temporary cluster, and check that there is no split br
 	@scripts/bootstrap.sh chaos
 	@$(BIN)/kvraft chaos run --faults partition
 
-test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples
+test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
 	@scripts/bootstrap.sh dev
 	@$(MAKE) --no-print-directory -j lint test-SIMULATOR test-CLIENT test-SERVER test-REST
 
@@ -50,7 +51,7 @@ lint: ## run ruff, mypy and the import contracts
 # Many of these tests wait, so there are more workers than cores. The directories with the longest tests start first.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
-	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 --ignore $(EXCLUSIVE) $(SLOW)
+	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 $(addprefix --ignore ,$(EXCLUSIVE)) $(SLOW)
 	@$(BIN)/pytest -q $(EXCLUSIVE)
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
