@@ -103,7 +103,10 @@ SCENARIOS = {
     ),
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
-LONGER_MS = dict.fromkeys(("fenced-counter", "fenced-counter-http", "register-http"), 9_000)
+LONGER_MS = {
+    **dict.fromkeys(("append", "fenced-counter", "register", "register-http"), 9_000),
+    "fenced-counter-http": 13_000,
+}
 """These scenarios block the clients for most of `RUN_MS`, which leaves too few operations."""
 NOT_SIMULATED = {"clock-jump"}
 
