@@ -11,12 +11,12 @@ import pytest
 from manual import missing_figures
 
 from kvraft.consensus.settings import Switches
-from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.limits import Amounts, ApplyLimits, RequestLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.problems import Code
-from kvraft.replica.defaults import HISTORY_LEAST_BYTES
+from kvraft.replica.cluster.defaults import HISTORY_LEAST_BYTES
 from kvraft.replica.limits import ReplicaLimits, limits_within
-from kvraft.replica.space import MemoryMonitor
+from kvraft.replica.writes.space import MemoryMonitor
 from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY

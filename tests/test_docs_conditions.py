@@ -9,10 +9,10 @@ from core_states import apply, upgraded
 
 from kvraft.api.common.requests import condition_of
 from kvraft.api.native.keys import update_command
-from kvraft.core.commands import Put, Request
-from kvraft.core.limits import RequestLimits
-from kvraft.core.results import PutResult, Refused, Unmet
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import Put, Request
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import PutResult, Refused, Unmet
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
 from kvraft_client import MisleadingUse, actions, conditions
 from kvraft_client.requests import action_protos, condition_proto

@@ -35,9 +35,20 @@ from typing import get_args
 from core_states import digest, encoding, loaded
 from random_log import first_difference, random_log
 
-from kvraft.core.access_commands import ACCESS_LAYOUTS, LIFE_CYCLE_LAYOUTS, Mode, token_digest
-from kvraft.core.commands import ENTRY_VERSION, RaiseRevision, RenewLeases, decode_entry, unwrapped
-from kvraft.core.etcd_commands import EtcdCommand
+from kvraft.core.format.access_commands import (
+    ACCESS_LAYOUTS,
+    LIFE_CYCLE_LAYOUTS,
+    Mode,
+    token_digest,
+)
+from kvraft.core.format.commands import (
+    ENTRY_VERSION,
+    RaiseRevision,
+    RenewLeases,
+    decode_entry,
+    unwrapped,
+)
+from kvraft.core.format.etcd_commands import EtcdCommand
 
 LOG = Path(__file__).parent / "stored_log.txt"
 STATE = Path(__file__).parent / "stored_state.txt"

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from core_states import digest, encoding, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Bootstrap,
     CompareAndSet,
     Delete,
@@ -31,9 +31,8 @@ from kvraft.core.commands import (
     MemberDisk,
     Put,
 )
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     LeaseResult,
@@ -43,6 +42,7 @@ from kvraft.core.results import (
     Refused,
     RevokeResult,
 )
+from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
 
 TRANSCRIPTS = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))

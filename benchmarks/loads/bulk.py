@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.loads.keys import VALUE, key
-from kvraft.core.commands import Entry, Put
+from kvraft.core.format.commands import Entry, Put
 from kvraft.core.machine import StateMachine
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.snapshots import SnapshotStore

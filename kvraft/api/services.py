@@ -31,12 +31,12 @@ from kvraft.api.native.methods import native_methods
 from kvraft.api.native.pipeline import Pipelines
 from kvraft.api.native.sessions import SessionService
 from kvraft.api.native.watches import WatchService
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
-from kvraft.replica.contention import Contention
-from kvraft.replica.credentials import Credential, Requirement
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.limits import Amounts, ApplyLimits, RequestLimits
+from kvraft.replica.access.credentials import Credential, Requirement
 from kvraft.replica.interface import Node, NodeStatus
-from kvraft.replica.timings import Timings
+from kvraft.replica.stats.contention import Contention
+from kvraft.replica.stats.timings import Timings
 from kvraft.v1 import (
     access_pb2,
     backlog_pb2,

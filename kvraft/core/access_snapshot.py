@@ -2,11 +2,17 @@
 
 from struct import Struct
 
-from kvraft.core.access import BUILT_IN_ROLES, Access, Credential, CredentialKind, User
-from kvraft.core.access_changes import ordered
-from kvraft.core.access_commands import DIGEST_BYTES, GRANTS, QUOTA, ROLE_NAMES, ROOT, Grant, Mode
-from kvraft.core.keyspace import Keyspace
-from kvraft.core.layouts import (
+from kvraft.core.apply.access_changes import ordered
+from kvraft.core.format.access_commands import (
+    DIGEST_BYTES,
+    GRANTS,
+    QUOTA,
+    ROLE_NAMES,
+    ROOT,
+    Grant,
+    Mode,
+)
+from kvraft.core.format.layouts import (
     BYTES_8,
     BYTES_16,
     FLAG,
@@ -22,10 +28,12 @@ from kvraft.core.layouts import (
     maybe,
     one_of,
 )
-from kvraft.core.logins import Login
-from kvraft.core.prefixes import prefix_end
-from kvraft.core.quotas import Quota
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.prefixes import prefix_end
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.tables.access import BUILT_IN_ROLES, Access, Credential, CredentialKind, User
+from kvraft.core.tables.keyspace import Keyspace
+from kvraft.core.tables.logins import Login
+from kvraft.core.tables.quotas import Quota
 
 ACCESS_HEAD = Struct("<B2q2I")  # mode, revision, next ID, number of roles, number of users
 _PAIR = Struct("<2q")  # a token's ID and deadline, or a user's ID and lease quota

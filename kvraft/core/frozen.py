@@ -17,7 +17,7 @@ from kvraft.core.access_snapshot import (
     encode_removed_user,
     encode_role,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
     GUARD,
@@ -27,14 +27,14 @@ from kvraft.core.commands import (
     Configure,
     Member,
 )
-from kvraft.core.deduplication import split_sequence
-from kvraft.core.history import NO_FLOOR, Origin
-from kvraft.core.keyspace import K, Table, TableView, V
-from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
-from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
-from kvraft.core.locks import encode_ended, encode_lock_request
-from kvraft.core.state import State
-from kvraft.core.versions import FIRST_VERSION
+from kvraft.core.format.layouts import I64, TEXT_8, U8, U32, sized
+from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
+from kvraft.core.format.versions import FIRST_VERSION
+from kvraft.core.tables.deduplication import split_sequence
+from kvraft.core.tables.history import NO_FLOOR, Origin
+from kvraft.core.tables.keyspace import K, Table, TableView, V
+from kvraft.core.tables.locks import encode_ended, encode_lock_request
+from kvraft.core.tables.state import State
 
 # -- The layout of an encoded state
 # An encoded state is a magic string followed by all sections in order. A section has a fixed header

@@ -26,12 +26,21 @@ from math import inf
 from operator import itemgetter
 from typing import Self
 
-from kvraft.core import concealment
-from kvraft.core.access import AuditRecord, Owner
-from kvraft.core.access_changes import remove_expired_tokens
-from kvraft.core.access_commands import ANONYMOUS, Caller, LoginCommand, Mode, Verb
-from kvraft.core.access_control import AccessControl
-from kvraft.core.commands import (
+from kvraft.core.apply import concealment
+from kvraft.core.apply.access_changes import remove_expired_tokens
+from kvraft.core.apply.access_control import AccessControl
+from kvraft.core.apply.context import ApplyContext
+from kvraft.core.apply.etcd_writes import compact, plan_etcd
+from kvraft.core.apply.keys import Keys, KeyWrite
+from kvraft.core.apply.lease_grants import Lessor
+from kvraft.core.apply.lease_lifecycle import Lifetimes
+from kvraft.core.apply.lock_queues import LockQueues
+from kvraft.core.apply.removal import Steps, Unfinished
+from kvraft.core.apply.writes import unmet
+from kvraft.core.checks.rights import AccessDenial, Rights
+from kvraft.core.checks.validation import invalid
+from kvraft.core.format.access_commands import ANONYMOUS, Caller, LoginCommand, Mode, Verb
+from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Acquire,
     As,
@@ -68,30 +77,15 @@ from kvraft.core.commands import (
     request_hash,
     unwrapped,
 )
-from kvraft.core.context import ApplyContext
-from kvraft.core.deduplication import named
-from kvraft.core.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn
-from kvraft.core.etcd_reads import PageRead, RangeRead, Row, Step, refuse_revision
-from kvraft.core.etcd_writes import compact, plan_etcd
-from kvraft.core.frozen import FrozenState
-from kvraft.core.guards import exclusive_locks, refuse_fences
-from kvraft.core.history import Cause, HistoryPoint, Revision
-from kvraft.core.history_search import Scan, Search, oldest_unix_ms, scan, search
-from kvraft.core.keys import Keys, KeyWrite
-from kvraft.core.lessor import Lessor
-from kvraft.core.lifetimes import Lifetimes
-from kvraft.core.limits import (
+from kvraft.core.format.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn
+from kvraft.core.format.limits import (
     DISCARDED_PER_APPLY,
     RANGE_READ_KEYS,
     REVISION_LEAP,
     Amounts,
     ApplyLimits,
 )
-from kvraft.core.lock_queues import LockQueues
-from kvraft.core.locks import LockChange, LockRequest, blockers, describe_lock, list_locks
-from kvraft.core.quotas import LeaseQuota, Quota
-from kvraft.core.removal import Steps, Unfinished
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     AcquireResult,
     EtcdResult,
     KeyValue,
@@ -108,17 +102,23 @@ from kvraft.core.results import (
     UpgradeResult,
     bounded_unmet,
 )
-from kvraft.core.rights import AccessDenial, Rights
-from kvraft.core.state import State
-from kvraft.core.validation import invalid
-from kvraft.core.versions import (
+from kvraft.core.format.versions import (
     ACCESS_SINCE,
     HELD,
     LIFE_CYCLES_SINCE,
     MANY_LEASES_SINCE,
     keeps_limits,
 )
-from kvraft.core.writes import unmet
+from kvraft.core.frozen import FrozenState
+from kvraft.core.tables.access import AuditRecord, Owner
+from kvraft.core.tables.deduplication import named
+from kvraft.core.tables.etcd_reads import PageRead, RangeRead, Row, Step, refuse_revision
+from kvraft.core.tables.guards import exclusive_locks, refuse_fences
+from kvraft.core.tables.history import Cause, HistoryPoint, Revision
+from kvraft.core.tables.history_search import Scan, Search, oldest_unix_ms, scan, search
+from kvraft.core.tables.locks import LockChange, LockRequest, blockers, describe_lock, list_locks
+from kvraft.core.tables.quotas import LeaseQuota, Quota
+from kvraft.core.tables.state import State
 
 _OFF, _ON = Mode.OFF, Mode.ON
 

@@ -5,7 +5,6 @@ from dataclasses import replace
 from struct import Struct
 from typing import Protocol
 
-from kvraft.core.access import Access
 from kvraft.core.access_snapshot import (
     LoadedAccess,
     load_lease_quota,
@@ -14,7 +13,7 @@ from kvraft.core.access_snapshot import (
     load_token_deadline,
     read_quota,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     CONFIGURATION,
     EXTENDED_CONFIGURATION,
     GUARD,
@@ -27,7 +26,24 @@ from kvraft.core.commands import (
     Member,
     SetInvariant,
 )
-from kvraft.core.deduplication import Deduplication, sequence_number, unpack_outcome
+from kvraft.core.format.layouts import (
+    I64,
+    TEXT_8,
+    U8,
+    U32,
+    CodecError,
+    Reader,
+    UnknownCommandError,
+)
+from kvraft.core.format.limits import (
+    ENCODED_VALUE_BYTES,
+    HISTORY_EXTEND_EVENTS,
+    OF_ALL_VERSIONS,
+    REVISION_LEAP,
+    ApplyLimits,
+)
+from kvraft.core.format.results import Ending
+from kvraft.core.format.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
 from kvraft.core.frozen import (
     ABSENT,
     BEFORE,
@@ -60,26 +76,13 @@ from kvraft.core.frozen import (
     Section,
     state_hash,
 )
-from kvraft.core.history import NO_FLOOR, Cause, Chunk, History, StoredEvent
-from kvraft.core.keyspace import Keyspace, Owners, Record, lease_of
-from kvraft.core.layouts import (
-    I64,
-    TEXT_8,
-    U8,
-    U32,
-    CodecError,
-    Reader,
-    UnknownCommandError,
-)
-from kvraft.core.leases import Leases
-from kvraft.core.limits import (
-    ENCODED_VALUE_BYTES,
-    HISTORY_EXTEND_EVENTS,
-    OF_ALL_VERSIONS,
-    REVISION_LEAP,
-    ApplyLimits,
-)
-from kvraft.core.locks import (
+from kvraft.core.machine import StateMachine
+from kvraft.core.tables.access import Access
+from kvraft.core.tables.deduplication import Deduplication, sequence_number, unpack_outcome
+from kvraft.core.tables.history import NO_FLOOR, Cause, Chunk, History, StoredEvent
+from kvraft.core.tables.keyspace import Keyspace, Owners, Record, lease_of
+from kvraft.core.tables.leases import Leases
+from kvraft.core.tables.locks import (
     EndedLockRequests,
     EndedRecord,
     Lock,
@@ -88,11 +91,8 @@ from kvraft.core.locks import (
     read_ended,
     read_lock_request,
 )
-from kvraft.core.machine import StateMachine
-from kvraft.core.quotas import Quota
-from kvraft.core.results import Ending
-from kvraft.core.state import State
-from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
+from kvraft.core.tables.quotas import Quota
+from kvraft.core.tables.state import State
 
 # -- Loaders for the parts of a state
 # Each item is validated before it is stored, and an invalid item raises CodecError. All items cost

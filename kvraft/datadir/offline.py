@@ -18,8 +18,8 @@ from kvraft.consensus.log.journal import (
     RecordError,
     payload_of,
 )
-from kvraft.core.commands import decode_entry
-from kvraft.core.layouts import CodecError
+from kvraft.core.format.commands import decode_entry
+from kvraft.core.format.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import load_state, open_contents, open_idle
 from kvraft.datadir.salvage import salvage

@@ -21,9 +21,9 @@ from kvraft.consensus.log.journal import (
     payload_of,
 )
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Bootstrap, Command, decode_entry
-from kvraft.core.layouts import CodecError, UnknownCommandError
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Bootstrap, Command, decode_entry
+from kvraft.core.format.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
 from kvraft.formats import etcd_snapshot

@@ -20,7 +20,7 @@ from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.lifecycle import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.transport.framing import Address, read_address
 from kvraft.consensus.transport.tcp import PeerTransport
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.problems import Problem
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk

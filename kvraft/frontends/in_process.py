@@ -10,7 +10,7 @@ import grpc
 from kvraft.api.common.errors import CallError
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, status_for
-from kvraft.scheduler import UNKNOWN_ORIGIN, Origin
+from kvraft.scheduling.scheduler import UNKNOWN_ORIGIN, Origin
 
 
 class CallEnded(NamedTuple):

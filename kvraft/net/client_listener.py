@@ -16,7 +16,7 @@ from kvraft.net.listener import BindError, Listener, open_sockets
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.net.tls import AcceptingContext, Certificates
 from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 logger = logging.getLogger("kvraft")
 

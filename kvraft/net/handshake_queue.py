@@ -4,7 +4,7 @@ from collections import OrderedDict
 from time import monotonic
 from typing import Final
 
-from kvraft.scheduler import Job, Priority, Scheduler, Step
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler, Step
 
 OVERLOAD_S: Final = 2.0
 """If a new handshake has waited this long, the newest handshakes are served first."""

@@ -26,7 +26,7 @@ from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 

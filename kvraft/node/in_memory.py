@@ -25,8 +25,8 @@ from kvraft.consensus.interface import (
     ServingFloor,
     TransferDone,
 )
-from kvraft.core.access_commands import RECOVERY, Mode
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import RECOVERY, Mode
+from kvraft.core.format.commands import (
     As,
     BareCommand,
     Bootstrap,
@@ -50,14 +50,14 @@ from kvraft.core.commands import (
     encode_entry,
     unwrapped,
 )
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 logger = logging.getLogger("kvraft")

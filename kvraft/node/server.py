@@ -34,10 +34,10 @@ from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
-from kvraft.core.access_commands import Mode
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import RequestLimits
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, metadata_of
 from kvraft.datadir.salvage import members_with_data
@@ -64,9 +64,9 @@ from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.node.plain_passwords import PlainPasswords
 from kvraft.problems import Code, Problem
-from kvraft.replica.credentials import Credential
+from kvraft.replica.access.credentials import Credential
+from kvraft.replica.access.mode_switch import PEER_TLS_ADVICE
 from kvraft.replica.limits import limits_within, log_tail_bytes
-from kvraft.replica.mode_switch import PEER_TLS_ADVICE
 from kvraft.replica.replica import Replica
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import (

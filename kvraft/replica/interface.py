@@ -5,19 +5,19 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from kvraft.consensus.interface import ConsensusStatus
-from kvraft.core.commands import Command
+from kvraft.core.format.commands import Command
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
-from kvraft.replica.contention import Contention
-from kvraft.replica.expiries import Expiries
-from kvraft.replica.locks import LockHub
+from kvraft.replica.access.serving import Serving
+from kvraft.replica.access.token_warnings import Expiries
+from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import BarrierDone, Done, RequestFailure
-from kvraft.replica.reports import PeerReport
-from kvraft.replica.retries import Retries
-from kvraft.replica.serving import Serving
-from kvraft.replica.timings import Timings
-from kvraft.replica.watches import WatchHub
-from kvraft.scheduler import Scheduler
+from kvraft.replica.stats.contention import Contention
+from kvraft.replica.stats.timings import Timings
+from kvraft.replica.streams.locks import LockHub
+from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.writes.retries import Retries
+from kvraft.scheduling.scheduler import Scheduler
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,14 +11,14 @@ from typing import Final
 from weakref import ref
 
 from kvraft.consensus.interface import Applying, Consensus
-from kvraft.core.history import Revision
-from kvraft.core.large_events import CommandEvents, Deleted
+from kvraft.core.apply.removal import Steps
+from kvraft.core.format.results import Result
 from kvraft.core.machine import StateMachine
-from kvraft.core.removal import Steps
-from kvraft.core.results import Result
+from kvraft.core.tables.history import Revision
+from kvraft.core.tables.large_events import CommandEvents, Deleted
 from kvraft.replica.limits import KEY_BYTES
-from kvraft.replica.watches import WatchHub
-from kvraft.scheduler import Job, Priority, Scheduler
+from kvraft.replica.streams.watches import WatchHub
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 FREED_KEYS: Final = 4_096
 """Number of deleted records that one step frees (about 1 ms)."""

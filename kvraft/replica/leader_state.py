@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 from kvraft.core.machine import StateMachine
-from kvraft.replica.batcher import Batcher
-from kvraft.replica.cluster_name import ClusterNameProposer
-from kvraft.replica.defaults import DefaultsProposer
-from kvraft.replica.leadership import ClusterClock, MemberProposer, Ticker
-from kvraft.replica.reconfiguration import Reconfiguration
-from kvraft.replica.upgrades import Upgrades
+from kvraft.replica.cluster.cluster_name import ClusterNameProposer
+from kvraft.replica.cluster.defaults import DefaultsProposer
+from kvraft.replica.cluster.leadership import ClusterClock, MemberProposer, Ticker
+from kvraft.replica.cluster.reconfiguration import Reconfiguration
+from kvraft.replica.cluster.upgrades import Upgrades
+from kvraft.replica.writes.batcher import Batcher
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,10 +4,10 @@ import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.layouts import value
-from kvraft.core.results import Result
-from kvraft.core.rights import AccessDenial
+from kvraft.core.checks.rights import AccessDenial
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.layouts import value
+from kvraft.core.format.results import Result
 from kvraft.problems import Problem
 
 # -- Outcomes: a result of the state machine, or an error

@@ -16,8 +16,9 @@ from kvraft.consensus.interface import (
     Role,
     SnapshotSource,
 )
-from kvraft.core.access_commands import Mode, SetAccess
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Acquire,
     As,
@@ -39,11 +40,9 @@ from kvraft.core.commands import (
     members_in,
     version_of,
 )
-from kvraft.core.history import Revision
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import RequestLimits
-from kvraft.core.machine import Paused, StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import (
     LimitsResult,
     MarkerResult,
     MemberResult,
@@ -52,45 +51,41 @@ from kvraft.core.results import (
     Result,
     UpgradeResult,
 )
-from kvraft.core.validation import validate
-from kvraft.core.versions import ACCESS_SINCE, FIRST_VERSION, LARGE_VALUES_SINCE, NEWEST_VERSION
+from kvraft.core.format.versions import (
+    ACCESS_SINCE,
+    FIRST_VERSION,
+    LARGE_VALUES_SINCE,
+    NEWEST_VERSION,
+)
+from kvraft.core.machine import Paused, StateMachine
+from kvraft.core.tables.history import Revision
 from kvraft.problems import Code, Problem
-from kvraft.replica.batcher import (
-    AppliedBatch,
-    Batcher,
-    InFlightEntry,
-    goes_first,
-    renewed_by,
-    will_queue,
+from kvraft.replica.access.confirmations import Confirmations
+from kvraft.replica.access.mode_switch import (
+    closing_refusal,
+    mode_set_by,
+    obstacles,
+    opening_refusal,
 )
-from kvraft.replica.catch_up import Throttle, log_room
-from kvraft.replica.cluster_name import ClusterNameProposer
-from kvraft.replica.commit_delay import CommitDelay
-from kvraft.replica.confirmations import Confirmations
-from kvraft.replica.contention import Contention
-from kvraft.replica.defaults import DefaultsProposer
-from kvraft.replica.expiries import Expiries
-from kvraft.replica.forwarding import (
-    Enforcing,
-    Forward,
-    Forwarder,
-    ForwardReply,
-    HashReport,
-    HasRoom,
-    Report,
-    StillHashing,
-    decode,
+from kvraft.replica.access.serving import LOCKED, Serving
+from kvraft.replica.access.token_warnings import Expiries
+from kvraft.replica.cluster.cluster_name import ClusterNameProposer
+from kvraft.replica.cluster.defaults import DefaultsProposer
+from kvraft.replica.cluster.growth import growth_warnings, unsafe_growth
+from kvraft.replica.cluster.leadership import (
+    ClusterClock,
+    LeadershipTransfer,
+    MemberProposer,
+    Ticker,
 )
-from kvraft.replica.growth import growth_warnings, unsafe_growth
+from kvraft.replica.cluster.learners import Learners, not_about
+from kvraft.replica.cluster.reconfiguration import BUSY, Reconfiguration
+from kvraft.replica.cluster.reports import Reports
+from kvraft.replica.cluster.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
-from kvraft.replica.keepalives import KeepAlives
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderState
-from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
-from kvraft.replica.learners import Learners, not_about
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.locks import LockHub
-from kvraft.replica.mode_switch import closing_refusal, mode_set_by, obstacles, opening_refusal
 from kvraft.replica.outcomes import (
     Answer,
     BarrierDone,
@@ -101,18 +96,38 @@ from kvraft.replica.outcomes import (
     bucket_of,
     expire,
 )
-from kvraft.replica.reconfiguration import BUSY, Reconfiguration
-from kvraft.replica.reports import Reports
-from kvraft.replica.retries import Retries
-from kvraft.replica.serving import LOCKED, Serving
 from kvraft.replica.snapshots import Hashes, SnapshotJob, Snapshotter, StateLoading
-from kvraft.replica.space import Admission, contents_bytes
-from kvraft.replica.timings import Timings
-from kvraft.replica.traits import TRAITS, EntryCosts
-from kvraft.replica.upgrades import Upgrades, too_early, waits_for
-from kvraft.replica.watches import Alarm, WatchHub
-from kvraft.scheduler import Job, Priority, Scheduler
-from kvraft.window import Window
+from kvraft.replica.stats.contention import Contention
+from kvraft.replica.stats.timings import Timings
+from kvraft.replica.streams.locks import LockHub
+from kvraft.replica.streams.watches import Alarm, WatchHub
+from kvraft.replica.writes.batcher import (
+    AppliedBatch,
+    Batcher,
+    InFlightEntry,
+    goes_first,
+    renewed_by,
+    will_queue,
+)
+from kvraft.replica.writes.catch_up import Throttle, log_room
+from kvraft.replica.writes.commit_delay import CommitDelay
+from kvraft.replica.writes.forwarding import (
+    Enforcing,
+    Forward,
+    Forwarder,
+    ForwardReply,
+    HashReport,
+    HasRoom,
+    Report,
+    StillHashing,
+    decode,
+)
+from kvraft.replica.writes.keepalives import KeepAlives
+from kvraft.replica.writes.retries import Retries
+from kvraft.replica.writes.space import SpaceGuard, contents_bytes
+from kvraft.replica.writes.traits import TRAITS, EntryCosts
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
+from kvraft.scheduling.window import Window
 
 # -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
 #
@@ -300,7 +315,7 @@ class Replica:
         self.serving = Serving(consensus, lambda: self.machine, requires_access=requires_access)
         self._confirmations = Confirmations(consensus, name, requires_access=requires_access)
         limits = self._limits
-        self.admission = Admission(self._request_limits, limits)
+        self.admission = SpaceGuard(self._request_limits, limits)
         self.watches = WatchHub(environment, limits, lambda: self.machine, self.unix_ms)
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit, self.unix_ms)
         self.retries = Retries(self, limits, validate=self._validate, wake=environment.wake)

@@ -4,16 +4,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from kvraft.consensus.interface import Consensus, SnapshotSink, SnapshotSource
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.layouts import CodecError
 from kvraft.core.frozen import FrozenState, state_hash
-from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
-from kvraft.replica.forwarding import HashReport, StillHashing, encode
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.replica.writes.forwarding import HashReport, StillHashing, encode
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 # -- Taking snapshots
 #

@@ -1,6 +1,6 @@
 """Stores the serving floor: the oldest state from which a node may serve reads.
 
-`replica/serving.py` decides when the floor is raised and how it is enforced.
+`replica/access/serving.py` decides when the floor is raised and how it is enforced.
 """
 
 import json

@@ -7,8 +7,8 @@ from dataclasses import fields
 from kvraft.api.common import errors as api_errors
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, Setting
-from kvraft.core import limits as core_limits
-from kvraft.core.commands import Reason
+from kvraft.core.format import limits as core_limits
+from kvraft.core.format.commands import Reason
 from kvraft.frontends.http import calls as http_calls
 from kvraft.frontends.http import metrics as http_metrics
 from kvraft.frontends.http.connection import HttpLimits
@@ -125,7 +125,7 @@ def limits() -> Iterator[str]:
     yield "These limits are fixed. The store's size limit is `state_bytes` in the next section."
     fixed = [row for row in _limit_rows(core_limits.RequestLimits) if "state_bytes" not in row[0]]
     depth = [code("JSON_DEPTH"), str(core_limits.JSON_DEPTH)]
-    depth.append(line(definition("kvraft.core.limits.JSON_DEPTH").docstring.value))
+    depth.append(line(definition("kvraft.core.format.limits.JSON_DEPTH").docstring.value))
     yield table(["Limit", "Value", "Description"], [*fixed, depth])
     yield "## Replicated state"
     ranges = {

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from http_node import HttpNode, close, serving
 
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -13,7 +13,7 @@ from docker_pages import ROOT
 from docker_sandbox import Sandbox, has_engine
 from writer_checks import Writer
 
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import Client
 from tests.harness.releases import LAST_RELEASE, RELEASES, text_of
 from tests.harness.waiting import until

@@ -15,7 +15,7 @@ from grpc_wire import FRONTENDS, Wire
 from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome
+from kvraft.core.format.commands import Outcome
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio

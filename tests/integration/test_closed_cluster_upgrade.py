@@ -10,7 +10,7 @@ import trustme
 from traffic import Traffic
 from upgrades import VERSIONS
 
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from tests.harness.cluster import Cluster, Node

@@ -4,7 +4,7 @@ import pytest
 from command_line import kvraft
 from upgrades import VERSIONS, in_use, install
 
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import NotApplied
 from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import until

@@ -16,7 +16,7 @@ from command_line import kvraft
 from upgrades import VERSIONS, in_use
 
 from kvraft.consensus.raft.repair import REPAIRED
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import STOPPED_ADVICE
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
@@ -354,7 +354,7 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
 
 
 BUG = """
-from kvraft.core.keys import Keys
+from kvraft.core.apply.keys import Keys
 
 def fails(keys, plan, mutation, works=Keys.write):
     return 1 // 0 if getattr(mutation, "key", None) == b"bad" else works(keys, plan, mutation)

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from tests.harness.waiting import LIMIT_S, until
 
 

@@ -8,7 +8,7 @@ from dev_clusters import kill, start
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.snapshot_file import SnapshotEncoder

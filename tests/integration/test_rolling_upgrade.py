@@ -4,7 +4,7 @@ import pytest
 from traffic import Traffic
 from upgrades import VERSIONS, in_use, install
 
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.node.server import REMOVED_STATUS
 from kvraft_client import Client, NotApplied, UpgradePending, actions
 from tests.harness.cluster import Cluster, Node

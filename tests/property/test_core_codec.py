@@ -13,7 +13,7 @@ from core_strategies import (
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Request,
     decode_command,
     decode_entry,
@@ -22,8 +22,8 @@ from kvraft.core.commands import (
     encode_known,
     request_hash,
 )
-from kvraft.core.layouts import CodecError
-from kvraft.core.results import decode_result, encode_result
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.results import decode_result, encode_result
 
 DECODERS = {
     decode_command: encode_command,

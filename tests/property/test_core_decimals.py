@@ -6,11 +6,20 @@ from core_states import MEMBERS, knowing
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Action, ActionKind, Bootstrap, Entry, Put, Request, Update, Upgrade
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import (
+    Action,
+    ActionKind,
+    Bootstrap,
+    Entry,
+    Put,
+    Request,
+    Update,
+    Upgrade,
+)
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import PutResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import PutResult
 from kvraft_chaos.model.store import Model
 
 operands = (

@@ -9,9 +9,9 @@ from core_states import apply, bootstrapped, encoding, loaded
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Acquire, Confirm, LeaseGrant, LeaseRevoke, Reason, Release
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import AcquireResult, LockRequestState, Refused
+from kvraft.core.format.commands import Acquire, Confirm, LeaseGrant, LeaseRevoke, Reason, Release
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.state import Place
 

@@ -5,8 +5,8 @@ from core_traffic import Traffic
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.core.format.layouts import CodecError
 from kvraft.core.frozen import MAGIC
-from kvraft.core.layouts import CodecError
 
 
 def loads_canonically_or_is_refused(raw, piece):

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from method_samples import ETCD_PREFIX, KEY, METHODS, sample
 
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import RequestFailure
 
 NO_SPACE = RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, "scripted failure")

@@ -3,7 +3,7 @@
 import pytest
 from watched_log import WatchedLog
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Delete,
     Entry,
     KeyRequestId,
@@ -13,9 +13,9 @@ from kvraft.core.commands import (
     Resolve,
     encode_entry,
 )
+from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import DeleteResult, KeyValue, PutResult
-from kvraft.replica.batcher import AppliedBatch
+from kvraft.replica.writes.batcher import AppliedBatch
 
 
 @pytest.fixture

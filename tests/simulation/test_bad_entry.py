@@ -7,7 +7,7 @@ from typing import get_args
 import pytest
 
 from kvraft.consensus.interface import ApplyError
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     AddEtcdUser,
     AddLogin,
     AddToken,
@@ -29,7 +29,7 @@ from kvraft.core.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Action,
     ActionKind,
@@ -70,8 +70,8 @@ from kvraft.core.commands import (
     Update,
     Upgrade,
 )
-from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.offline import as_backup, stored_state
 from kvraft.datadir.open_disk import open_contents, restore

@@ -1,6 +1,6 @@
 """Old copies of two data directories diverge from the third node within one term."""
 
-from kvraft.replica.leadership import ClusterClock
+from kvraft.replica.cluster.leadership import ClusterClock
 from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.world import World

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from watched_log import WatchedLog
 
-from kvraft.core.commands import Acquire, LeaseGrant, LeaseKeepAlive
+from kvraft.core.format.commands import Acquire, LeaseGrant, LeaseKeepAlive
 from kvraft_chaos.simulation.lease_watch import COMMIT, SAMPLE, SLACK, Availability, Holder
 from kvraft_client.policy.progress import LeaseClock
 

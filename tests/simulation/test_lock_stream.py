@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.core.commands import Acquire, LeaseGrant, Release
-from kvraft.core.results import Ending, LockRequestState, Refused
+from kvraft.core.format.commands import Acquire, LeaseGrant, Release
+from kvraft.core.format.results import Ending, LockRequestState, Refused
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.simulation.client_process import NoAnswer, Reply, mutate
 from kvraft_chaos.simulation.locking import SILENCE_S, acquiring, following, hanging_up

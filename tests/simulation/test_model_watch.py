@@ -3,7 +3,7 @@
 import pytest
 from watched_log import WatchedLog
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Action,
     ActionKind,
@@ -28,9 +28,9 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.layouts import INT64_MAX
-from kvraft.core.results import DeleteResult
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.layouts import INT64_MAX
+from kvraft.core.format.results import DeleteResult
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.past_reads import get_at
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.core.history import Cause, Event, Revision
-from kvraft.replica.watches import Change, Kind, WatchSpec
+from kvraft.core.tables.history import Cause, Event, Revision
+from kvraft.replica.streams.watches import Change, Kind, WatchSpec
 from kvraft_chaos.simulation.applied_log import AppliedLog
 from kvraft_chaos.simulation.model_watch import ModelWatch
 from kvraft_chaos.simulation.watching import Subscription

@@ -16,7 +16,7 @@ from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.gateway import future_of
 from kvraft.api.services import Services
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddToken,
     AddUser,
@@ -27,15 +27,15 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.commands import As
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import As
+from kvraft.core.format.results import Refused
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.http.server import HttpServer
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.in_memory import MemoryNode
-from kvraft.replica.credentials import Credential
+from kvraft.replica.access.credentials import Credential
 from kvraft.v1 import error_pb2, kv_pb2
 from tests.harness.waiting import use_own_time
 

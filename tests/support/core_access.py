@@ -4,7 +4,7 @@ from base64 import b64encode
 
 from core_states import MEMBERS, apply, digest, knowing, upgraded
 
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     NODE,
     RECOVERY,
     AddEtcdUser,
@@ -31,7 +31,7 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     As,
     Bootstrap,
@@ -48,10 +48,10 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.etcd_commands import EtcdLeaseGrant
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.etcd_commands import EtcdLeaseGrant
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import AccessResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult
 
 ADA, ALICE, BOB = Caller("ada", 2), Caller("alice", 4), Caller("bob", 6)
 """The callers of `SETUP`. Ada is the administrator."""

@@ -7,10 +7,10 @@ from core_pair import name_of
 from core_traffic import KEYS
 from core_traffic_locks import LOCKS
 
-from kvraft.core import access_commands as a
-from kvraft.core import commands as c
-from kvraft.core.access import CommonName, CredentialKind, role_of_etcd
-from kvraft.core.access_commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format import access_commands as a
+from kvraft.core.format import commands as c
+from kvraft.core.format.access_commands import (
     ANONYMOUS,
     NODE,
     RECOVERY,
@@ -21,10 +21,10 @@ from kvraft.core.access_commands import (
     Mode,
     Verb,
 )
-from kvraft.core.commands import version_of
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import validate
-from kvraft.core.versions import ACCESS_SINCE, LIFE_CYCLES_SINCE
+from kvraft.core.format.commands import version_of
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.versions import ACCESS_SINCE, LIFE_CYCLES_SINCE
+from kvraft.core.tables.access import CommonName, CredentialKind, role_of_etcd
 from kvraft_chaos.model.access import Proof
 from kvraft_chaos.model.callers import OF_NODES
 from kvraft_chaos.model.locks import NEVER

@@ -16,34 +16,34 @@ from core_pair import Pair, name_of
 from core_states import knowing
 from core_traffic import PASSED_MS, Traffic, some_limits
 
-from kvraft.core.commands import Upgrade
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import Upgrade
+from kvraft.core.format.versions import NEWEST_VERSION
 
 PIECES = [1, 7, 64, 1 << 20]
 SMALL_PIECES = {
-    "kvraft.core.keyspace.TABLE_CHUNK_RECORDS": 2,
+    "kvraft.core.tables.keyspace.TABLE_CHUNK_RECORDS": 2,
     "kvraft.core.frozen.SNAPSHOT_BLOCK_BYTES": 48,
     "kvraft.core.machine.DISCARDED_PER_APPLY": 1,
-    "kvraft.core.history.HISTORY_CHUNK_BYTES": 500,
-    "kvraft.core.etcd_reads.RANGE_READ_EVENTS": 3,
-    "kvraft.core.locks.PLACE_ENTRIES": 1,
-    "kvraft.core.lifetimes.PLACE_ENTRIES": 1,
+    "kvraft.core.tables.history.HISTORY_CHUNK_BYTES": 500,
+    "kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS": 3,
+    "kvraft.core.tables.locks.PLACE_ENTRIES": 1,
+    "kvraft.core.apply.lease_lifecycle.PLACE_ENTRIES": 1,
     "kvraft_chaos.model.locks.PLACE_ENTRIES": 1,
-    "kvraft.core.quotas.QUOTA_COUNTED_KEYS": 2,
+    "kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS": 2,
     "kvraft_chaos.model.quotas.QUOTA_COUNTED_KEYS": 2,
     **{
         f"kvraft.core.{module}.{name}": size
         for user, name, size in (
-            ("token_deadlines", "EXPIRED_TOKEN_MS", 5_000),
-            ("access_changes", "REMOVED_TOKENS_PER_ENTRY", 1),
-            ("access_changes", "CREDENTIALS_PER_USER", 4),
-            ("access_control", "NAMED_LEASES", 1),
-            ("authorization", "RENEWAL_CHECKED_KEYS", 3),
-            ("logins", "LOGINS", 3),
-            ("logins", "LOGINS_PER_USER", 3),
-            ("logins", "RESERVED_LOGINS", 1),
+            ("tables.token_deadlines", "EXPIRED_TOKEN_MS", 5_000),
+            ("apply.access_changes", "REMOVED_TOKENS_PER_ENTRY", 1),
+            ("apply.access_changes", "CREDENTIALS_PER_USER", 4),
+            ("apply.access_control", "NAMED_LEASES", 1),
+            ("apply.authorization", "RENEWAL_CHECKED_KEYS", 3),
+            ("tables.logins", "LOGINS", 3),
+            ("tables.logins", "LOGINS_PER_USER", 3),
+            ("tables.logins", "RESERVED_LOGINS", 1),
         )
-        for module in (user, "limits")  # the model reads the latter
+        for module in (user, "format.limits")  # the model reads the latter
     },
 }
 """Small limits, so that short runs reach them."""

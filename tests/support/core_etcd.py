@@ -7,14 +7,14 @@ from core_pair import Pair, name_of
 from core_states import MEMBERS, encoding, knowing, loaded
 from core_traffic import KEYS, LEASE_IDS, Traffic
 
-from kvraft.core.commands import Bootstrap, Reason, Upgrade
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import Compare, EtcdCommand, EtcdRange, EtcdTxn
-from kvraft.core.history import HistoryPoint
-from kvraft.core.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import Bootstrap, Reason, Upgrade
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import Compare, EtcdCommand, EtcdRange, EtcdTxn
+from kvraft.core.format.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.snapshot import restored
-from kvraft.core.validation import validate
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.tables.history import HistoryPoint
 from kvraft_chaos.model.etcd import selected, writes_twice
 from kvraft_chaos.model.store import without_messages
 from kvraft_chaos.simulation.applied_log import bare

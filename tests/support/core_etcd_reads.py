@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kvraft.core import etcd_reads
-from kvraft.core.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
-from kvraft.core.etcd_reads import RangeRead, Row
-from kvraft.core.history import HistoryPoint
+from kvraft.core.format.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
+from kvraft.core.format.results import EtcdResult, KeyValue
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import EtcdResult, KeyValue
+from kvraft.core.tables import etcd_reads
+from kvraft.core.tables.etcd_reads import RangeRead, Row
+from kvraft.core.tables.history import HistoryPoint
 from kvraft_chaos.model.state import EtcdStep
 
 Report = Callable[[str, str], None]

@@ -2,8 +2,8 @@
 
 from core_states import apply
 
-from kvraft.core.commands import Acquire, Fence, LeaseGrant, LockMode, Release
-from kvraft.core.results import LockRequestState
+from kvraft.core.format.commands import Acquire, Fence, LeaseGrant, LockMode, Release
+from kvraft.core.format.results import LockRequestState
 
 EXCLUSIVE, SHARED, COUNTED = LockMode.EXCLUSIVE, LockMode.SHARED, LockMode.COUNTED
 LEASE = 900

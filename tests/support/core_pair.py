@@ -5,10 +5,10 @@ from dataclasses import replace
 from core_states import MEMBERS, digest, encoding, loaded
 from core_traffic_locks import LOCKS
 
-from kvraft.core import limits
-from kvraft.core.commands import Bootstrap, Entry, decode_entry, encode_entry
+from kvraft.core.format import limits
+from kvraft.core.format.commands import Bootstrap, Entry, decode_entry, encode_entry
+from kvraft.core.format.results import Refused
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.past_reads import get_at, page_at

@@ -2,8 +2,9 @@
 
 import struct
 
-from kvraft.core.commands import GUARD, INVARIANT
-from kvraft.core.deduplication import pack_outcome
+from kvraft.core.format.commands import GUARD, INVARIANT
+from kvraft.core.format.limits import OF_ALL_VERSIONS
+from kvraft.core.format.results import DeleteResult
 from kvraft.core.frozen import (
     ABSENT,
     BEFORE,
@@ -19,9 +20,8 @@ from kvraft.core.frozen import (
     VERSIONS,
     Section,
 )
-from kvraft.core.limits import OF_ALL_VERSIONS
-from kvraft.core.locks import LockRequest, encode_ended, encode_lock_request
-from kvraft.core.results import DeleteResult
+from kvraft.core.tables.deduplication import pack_outcome
+from kvraft.core.tables.locks import LockRequest, encode_ended, encode_lock_request
 
 LIMITS = len(OF_ALL_VERSIONS)
 HASH = b"h" * 16

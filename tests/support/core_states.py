@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Bootstrap,
     Confirm,
@@ -22,9 +22,9 @@ from kvraft.core.commands import (
     SetInvariant,
     Upgrade,
 )
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import UpgradeResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import UpgradeResult
 from kvraft.core.snapshot import StateLoader, state_hash
 
 MEMBERS = (Member("n1", 11), Member("n2", 12), Member("n3", 13))

@@ -2,7 +2,7 @@
 
 from hypothesis import strategies as st
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Action,
     ActionKind,
@@ -39,8 +39,8 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -49,8 +49,8 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.limits import OF_ALL_VERSIONS, ApplyLimits
-from kvraft.core.results import (
+from kvraft.core.format.limits import OF_ALL_VERSIONS, ApplyLimits
+from kvraft.core.format.results import (
     AcquireResult,
     AttachResult,
     CasResult,

@@ -8,12 +8,12 @@ from dataclasses import replace
 
 from core_traffic_locks import LockTraffic
 
-from kvraft.core import commands as c
-from kvraft.core.commands import Action, ActionKind
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft.core.etcd_commands import EtcdCommand
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION
+from kvraft.core.format import commands as c
+from kvraft.core.format.commands import Action, ActionKind
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.etcd_commands import EtcdCommand
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION
 
 SMALL_LIMITS = ApplyLimits(
     touched_entries=5,

@@ -1,6 +1,6 @@
 """Random commands about locks, fences and guards, for the core's runs against its model."""
 
-from kvraft.core import commands as c
+from kvraft.core.format import commands as c
 
 LOCKS = [b"a", b"ba", b"x", b"y", b"z"]
 """Some are also keys, for guards with a lock per key."""

@@ -7,8 +7,8 @@ import grpc.aio
 import pytest
 
 from kvraft.api.execution.gateway import future_of
-from kvraft.core.commands import Command
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import Command
+from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer
 
 

@@ -14,11 +14,11 @@ from scripted_node import ScriptedNode
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.server import HttpServer
 from kvraft.net.tls import Certificates, TlsFiles
-from kvraft.scheduler import BUDGET_S
+from kvraft.scheduling.scheduler import BUDGET_S
 from tests.harness.waiting import eventually, use_own_time
 
 MEGABYTE = 1_000_000

@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from kvraft.core.commands import Acquire, Command, Entry, Outcome, Reason, Release
+from kvraft.core.format.commands import Acquire, Command, Entry, Outcome, Reason, Release
+from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.locks import PROBE, LockHub, Waiter
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
+from kvraft.replica.streams.locks import PROBE, LockHub, Waiter
 
 SMALL = replace(ReplicaLimits(), lock_streams=5, lock_wakes=2)
 LOST = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "lost")

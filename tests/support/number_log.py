@@ -8,9 +8,9 @@ from base64 import b64encode
 
 from core_states import MEMBERS, digest, knowing
 
-from kvraft.core import commands as c
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format import commands as c
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 
 CASES = [

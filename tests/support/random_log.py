@@ -12,9 +12,9 @@ from core_etcd import EtcdTraffic
 from core_states import MEMBERS, digest, knowing
 from core_traffic import PASSED_MS, SMALL_LIMITS
 
-from kvraft.core.commands import Bootstrap, Entry, Upgrade, decode_entry, encode_entry
+from kvraft.core.format.commands import Bootstrap, Entry, Upgrade, decode_entry, encode_entry
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
-from kvraft.core.versions import NEWEST_VERSION
 from kvraft_chaos.model.store import Model
 
 COMMANDS = 10_000

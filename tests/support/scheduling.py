@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from kvraft.scheduler import BUDGET_S, Scheduler, Step
+from kvraft.scheduling.scheduler import BUDGET_S, Scheduler, Step
 
 
 def loop_scheduler(

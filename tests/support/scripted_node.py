@@ -7,23 +7,23 @@ from collections.abc import Callable, Collection, Mapping
 from scheduling import loop_scheduler
 
 from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role, ServingFloor
-from kvraft.core.commands import Bootstrap, Command, Entry, Member
-from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import Bootstrap, Command, Entry, Member
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.validation import validate
 from kvraft.problems import Code
-from kvraft.replica.contention import Contention
-from kvraft.replica.expiries import Expiries
-from kvraft.replica.forwarding import Report
+from kvraft.replica.access.serving import Serving
+from kvraft.replica.access.token_warnings import Expiries
+from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
-from kvraft.replica.reports import PeerReport
-from kvraft.replica.retries import Retries
-from kvraft.replica.serving import Serving
-from kvraft.replica.timings import Timings
-from kvraft.replica.watches import WatchHub
+from kvraft.replica.stats.contention import Contention
+from kvraft.replica.stats.timings import Timings
+from kvraft.replica.streams.locks import LockHub
+from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.writes.forwarding import Report
+from kvraft.replica.writes.retries import Retries
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234

@@ -1,6 +1,6 @@
 """Steps for the tests that upgrade a running cluster."""
 
-from kvraft.core.versions import RELEASES
+from kvraft.core.format.versions import RELEASES
 from tests.harness.waiting import LIMIT_S, until
 
 VERSIONS = {release: version for version, release in RELEASES.items()}

@@ -2,11 +2,11 @@
 
 from scheduling import ManualLoop
 
-from kvraft.core.access import Access
-from kvraft.core.history import Cause, Event, History, Revision
-from kvraft.core.history_search import Scan, scan
+from kvraft.core.tables.access import Access
+from kvraft.core.tables.history import Cause, Event, History, Revision
+from kvraft.core.tables.history_search import Scan, scan
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.watches import Kind, Message, Watcher, WatchHub, WatchSpec
+from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchHub, WatchSpec
 
 SMALL = ReplicaLimits(
     watches=5,

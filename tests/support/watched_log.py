@@ -1,9 +1,9 @@
 """An applied log that a real state machine writes, with the watches of a simulator's run."""
 
-from kvraft.core.commands import Bootstrap, Entry, encode_entry
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import Bootstrap, Entry, encode_entry
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from kvraft.replica.batcher import AppliedBatch
+from kvraft.replica.writes.batcher import AppliedBatch
 from kvraft_chaos.simulation.applied_log import AppliedLog, MutationTally
 from kvraft_chaos.simulation.lease_watch import Availability, LeaseWatch
 from kvraft_chaos.simulation.model_watch import ModelWatch

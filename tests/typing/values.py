@@ -1,7 +1,7 @@
 """Commands and answers are never changed: mypy says so where somebody tries; never run."""
 
-from kvraft.core.commands import Put, SessionRequestId
-from kvraft.core.results import PutResult
+from kvraft.core.format.commands import Put, SessionRequestId
+from kvraft.core.format.results import PutResult
 from kvraft.replica.outcomes import Answer
 
 

@@ -8,7 +8,7 @@ import trustme
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.limits import RequestLimits
 
 PEERS = "n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400"
 GOOD = ["--name", "n1", "--data-dir", "d", "--peers", PEERS]

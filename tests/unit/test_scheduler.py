@@ -7,7 +7,15 @@ from functools import partial
 import pytest
 from scheduling import ManualLoop, loop_scheduler
 
-from kvraft.scheduler import BUDGET_S, FEW_TASKS, SHARES, UNKNOWN_ORIGIN, Job, Origin, Priority
+from kvraft.scheduling.scheduler import (
+    BUDGET_S,
+    FEW_TASKS,
+    SHARES,
+    UNKNOWN_ORIGIN,
+    Job,
+    Origin,
+    Priority,
+)
 
 MS = 0.001
 LIMITED = [each for each in Priority if each is not Priority.CONSENSUS]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.window import MAX_SIZE, PERIOD_S, RecentMinimum, Window
+from kvraft.scheduling.window import MAX_SIZE, PERIOD_S, RecentMinimum, Window
 
 
 class Clock:

@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from kvraft.core import access_commands as a
-from kvraft.core import limits
-from kvraft.core.access_commands import RECOVERY, ROOT, Caller, Grant, Mode, Verb
-from kvraft.core.commands import Reason
-from kvraft.core.versions import FIRST_VERSION, LIFE_CYCLES_SINCE
+from kvraft.core.format import access_commands as a
+from kvraft.core.format import limits
+from kvraft.core.format.access_commands import RECOVERY, ROOT, Caller, Grant, Mode, Verb
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.versions import FIRST_VERSION, LIFE_CYCLES_SINCE
 from kvraft_chaos.model.values import Refusal
 
 BUILT_IN = {

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from kvraft.core import access_commands as a
-from kvraft.core import limits
-from kvraft.core.commands import Reason
-from kvraft.core.results import AccessResult, RemovalResult, TokenResult
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format import access_commands as a
+from kvraft.core.format import limits
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import AccessResult, RemovalResult, TokenResult
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Directory, Occasion
 from kvraft_chaos.model.callers import Callers
 from kvraft_chaos.model.state import Audited, Login

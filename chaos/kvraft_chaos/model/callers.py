@@ -9,12 +9,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from kvraft.core import commands as c
-from kvraft.core import limits
-from kvraft.core.access_commands import NODE, Verb
-from kvraft.core.commands import Reason
-from kvraft.core.results import PutResult, Replayed, Resolved, Result, TxnResult
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format import commands as c
+from kvraft.core.format import limits
+from kvraft.core.format.access_commands import NODE, Verb
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import PutResult, Replayed, Resolved, Result, TxnResult
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.etcd import Etcd
 from kvraft_chaos.model.identities import refused

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import eq, gt, lt, ne
 from typing import NamedTuple
 
-from kvraft.core.commands import Put, Reason
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import Put, Reason
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -21,9 +21,14 @@ from kvraft.core.etcd_commands import (
     EtcdTxn,
     EtcdWrite,
 )
-from kvraft.core.limits import COMPARED_BYTES, COMPARED_PER_TOUCHED, ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
-from kvraft.core.results import EtcdResult, KeyValue, LeaseResult
-from kvraft.core.versions import LARGE_COMMANDS_SINCE
+from kvraft.core.format.limits import (
+    COMPARED_BYTES,
+    COMPARED_PER_TOUCHED,
+    ETCD_LEASE_IDS,
+    ETCD_TTL_MAX_MS,
+)
+from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult
+from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
 from kvraft_chaos.model.locks import CHOSEN_IDS
 from kvraft_chaos.model.state import EtcdStep, bytes_of
 from kvraft_chaos.model.values import FIELDS, Refusal

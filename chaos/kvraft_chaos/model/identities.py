@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass, field
 
-from kvraft.core.commands import Reason, RequestId, SessionRequestId
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import Refused, Replayed, Resolved, Result, SessionResult
+from kvraft.core.format.commands import Reason, RequestId, SessionRequestId
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import Refused, Replayed, Resolved, Result, SessionResult
 from kvraft_chaos.model.replies import outlined, with_both_keys
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from kvraft.core.access_commands import Mode, Verb
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import Mode, Verb
+from kvraft.core.format.commands import (
     Acquire,
     Attach,
     Confirm,
@@ -17,10 +17,8 @@ from kvraft.core.commands import (
     Reason,
     Release,
 )
-from kvraft.core.history import Cause
-from kvraft.core.limits import PLACE_ENTRIES
-from kvraft.core.locks import LockChange
-from kvraft.core.results import (
+from kvraft.core.format.limits import PLACE_ENTRIES
+from kvraft.core.format.results import (
     AcquireResult,
     AttachResult,
     Ending,
@@ -33,7 +31,9 @@ from kvraft.core.results import (
     ReleaseResult,
     RevokeResult,
 )
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.tables.history import Cause
+from kvraft.core.tables.locks import LockChange
 from kvraft_chaos.model.state import Ended, Lease, Place, State
 from kvraft_chaos.model.values import Refusal
 

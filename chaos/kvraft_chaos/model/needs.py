@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from kvraft.core import commands as c
-from kvraft.core import etcd_commands as etcd
-from kvraft.core.access_commands import AccessCommand, Grant, Verb
-from kvraft.core.conditions import Clause, Condition, Not, Target
+from kvraft.core.format import commands as c
+from kvraft.core.format import etcd_commands as etcd
+from kvraft.core.format.access_commands import AccessCommand, Grant, Verb
+from kvraft.core.format.conditions import Clause, Condition, Not, Target
 
 READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 

@@ -6,10 +6,10 @@ The model recomputes a quota's usage whenever a command needs it.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvraft.core.access_commands import SetQuota
-from kvraft.core.commands import Reason
-from kvraft.core.limits import QUOTA_COUNTED_KEYS, QUOTAS, ApplyLimits
-from kvraft.core.results import KeyValue
+from kvraft.core.format.access_commands import SetQuota
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.limits import QUOTA_COUNTED_KEYS, QUOTAS, ApplyLimits
+from kvraft.core.format.results import KeyValue
 from kvraft_chaos.model.values import Refusal
 
 Entries = Mapping[bytes, KeyValue]

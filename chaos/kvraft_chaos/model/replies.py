@@ -5,7 +5,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, TypeVar
 
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     KeyValue,
     LimitsResult,
     PutResult,

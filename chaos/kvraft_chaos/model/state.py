@@ -5,20 +5,20 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from kvraft.core.access_commands import Caller
-from kvraft.core.commands import Acquire, GuardPrefix, Member, Reason, SetInvariant
-from kvraft.core.etcd_commands import EtcdOperation
-from kvraft.core.history import Cause, Event, Revision
-from kvraft.core.keyspace import Record
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.locks import LockChange
-from kvraft.core.results import Ending, KeyValue
-from kvraft.core.versions import (
+from kvraft.core.format.access_commands import Caller
+from kvraft.core.format.commands import Acquire, GuardPrefix, Member, Reason, SetInvariant
+from kvraft.core.format.etcd_commands import EtcdOperation
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import Ending, KeyValue
+from kvraft.core.format.versions import (
     FIRST_VERSION,
     LARGE_COMMANDS_SINCE,
     LIFE_CYCLES_SINCE,
     LONG_HISTORY_SINCE,
 )
+from kvraft.core.tables.history import Cause, Event, Revision
+from kvraft.core.tables.keyspace import Record
+from kvraft.core.tables.locks import LockChange
 from kvraft_chaos.model.access import Directory, Principal
 from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.quotas import Quotas

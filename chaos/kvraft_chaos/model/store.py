@@ -8,14 +8,13 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any
 
-from kvraft.core import commands as c
-from kvraft.core import etcd_commands as etcd
-from kvraft.core.access_commands import NODE, AccessCommand, AddLogin, EndLogin, Mode
-from kvraft.core.commands import Reason
-from kvraft.core.conditions import Condition
-from kvraft.core.history import Cause
-from kvraft.core.limits import LEASES_MAX, REVISION_LEAP
-from kvraft.core.results import (
+from kvraft.core.format import commands as c
+from kvraft.core.format import etcd_commands as etcd
+from kvraft.core.format.access_commands import NODE, AccessCommand, AddLogin, EndLogin, Mode
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.conditions import Condition
+from kvraft.core.format.limits import LEASES_MAX, REVISION_LEAP
+from kvraft.core.format.results import (
     LimitsResult,
     MarkerResult,
     MemberResult,
@@ -28,7 +27,8 @@ from kvraft.core.results import (
     RevisionResult,
     UpgradeResult,
 )
-from kvraft.core.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
+from kvraft.core.tables.history import Cause
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.accounts import Accounts
 from kvraft_chaos.model.callers import concealed

@@ -9,10 +9,10 @@ from itertools import count
 from math import isfinite
 from typing import Any, Never
 
-from kvraft.core.commands import Action, ActionKind, Fence, Reason
-from kvraft.core.conditions import AnyOf, Clause, Condition, Not, Operator, Target
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import KeyValue, Unmet
+from kvraft.core.format.commands import Action, ActionKind, Fence, Reason
+from kvraft.core.format.conditions import AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import KeyValue, Unmet
 from kvraft_chaos.model.amounts import amount_of, sum_of
 
 INT64 = range(-(1 << 63), 1 << 63)

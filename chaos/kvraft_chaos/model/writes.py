@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from kvraft.core import commands as c
-from kvraft.core.commands import Reason
-from kvraft.core.conditions import Condition
-from kvraft.core.results import (
+from kvraft.core.format import commands as c
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.conditions import Condition
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     GetResult,
@@ -19,7 +19,7 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
-from kvraft.core.versions import LARGE_COMMANDS_SINCE
+from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
 from kvraft_chaos.model.locks import Locks
 from kvraft_chaos.model.values import Evaluation, Refusal, number_of, updated
 

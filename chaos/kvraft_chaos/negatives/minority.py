@@ -13,8 +13,8 @@ from unittest.mock import patch
 
 import kvraft.node.server
 from kvraft.cli.admin.serve import main
-from kvraft.core.commands import Command, CompareAndSet, LeaseGrant, Request, unwrapped
-from kvraft.core.results import CasResult, KeyValue, LeaseResult, Result
+from kvraft.core.format.commands import Command, CompareAndSet, LeaseGrant, Request, unwrapped
+from kvraft.core.format.results import CasResult, KeyValue, LeaseResult, Result
 from kvraft.replica.outcomes import Answer, Done
 from kvraft.replica.replica import Replica
 

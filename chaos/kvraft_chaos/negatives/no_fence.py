@@ -8,9 +8,9 @@ from unittest.mock import patch
 
 from kvraft.cli.admin.serve import main
 from kvraft.core import machine
-from kvraft.core.commands import Fence
-from kvraft.core.locks import LockRequests
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import Fence
+from kvraft.core.format.results import Refused
+from kvraft.core.tables.locks import LockRequests
 
 
 def never(_places: LockRequests, _fences: tuple[Fence, ...]) -> Refused | None:

@@ -39,7 +39,7 @@ from kvraft.consensus.interface import (
     TransferDone,
 )
 from kvraft.consensus.transport.framing import Address
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.node.driver import Driver, Engine, Transport
 from kvraft.problems import Problem
 

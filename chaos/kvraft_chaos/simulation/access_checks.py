@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvraft.core.access_commands import ANONYMOUS, NODE, Caller, Grant, Mode
-from kvraft.core.commands import As, Command, Reason
-from kvraft.core.results import Refused
+from kvraft.core.format.access_commands import ANONYMOUS, NODE, Caller, Grant, Mode
+from kvraft.core.format.commands import As, Command, Reason
+from kvraft.core.format.results import Refused
 from kvraft_chaos.model.access import Directory
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.applied_log import AppliedEntry, bare

@@ -8,12 +8,12 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.settings import Switches
-from kvraft.core import commands as c
-from kvraft.core.access_commands import Mode, SetAccess, SetQuota
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.results import AcquireResult, LeaseResult
+from kvraft.core.format import commands as c
+from kvraft.core.format.access_commands import Mode, SetAccess, SetQuota
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.results import AcquireResult, LeaseResult
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation import campaign
 from kvraft_chaos.simulation.access_checks import Secret

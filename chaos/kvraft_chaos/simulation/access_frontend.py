@@ -11,13 +11,13 @@ from typing import Any, Final
 from kvraft.api.access.controller import Submission
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import Acquire, Command
-from kvraft.core.etcd_commands import EtcdCommand
-from kvraft.core.results import AcquireResult, LockRequestState, Refused
-from kvraft.replica.credentials import ABSENT, Credential
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Acquire, Command
+from kvraft.core.format.etcd_commands import EtcdCommand
+from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
+from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
-from kvraft.replica.watches import Kind, Watcher, WatchSpec
+from kvraft.replica.streams.watches import Kind, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.access_checks import DENIALS, AccessChecks, Asking, Secret
 from kvraft_chaos.simulation.chance import Chance

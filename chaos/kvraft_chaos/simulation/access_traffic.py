@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from kvraft.core import access_commands as a
-from kvraft.core.access_commands import AccessCommand, Grant, Mode, Verb
+from kvraft.core.format import access_commands as a
+from kvraft.core.format.access_commands import AccessCommand, Grant, Mode, Verb
 from kvraft_chaos.model.access import BUILT_IN
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.chance import Chance

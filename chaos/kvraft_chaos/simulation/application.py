@@ -24,8 +24,8 @@ from kvraft.consensus.interface import (
     ProposeDone,
     SnapshotSource,
 )
-from kvraft.core.access_commands import RECOVERY, Mode
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import RECOVERY, Mode
+from kvraft.core.format.commands import (
     As,
     Bootstrap,
     CompareAndSet,
@@ -34,14 +34,14 @@ from kvraft.core.commands import (
     Outcome,
     Put,
 )
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import CasResult, Refused, Result
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import CasResult, Refused, Result
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-from kvraft.replica.batcher import AppliedBatch
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Environment, OwnCommand, Replica
+from kvraft.replica.writes.batcher import AppliedBatch
 from kvraft_chaos.simulation.applied_log import HASH_EVERY, AppliedLog
 
 # -- The ledger: registers, the order of applied operations, and the members
@@ -323,20 +323,23 @@ class Release:
 
     def __init__(self, source: Path) -> None:
         """Import the release from `source`, the directory that contains its `kvraft` package."""
-        files = list((source / "kvraft" / "core").glob("*.py"))
+        core = source / "kvraft" / "core"
+        files = [file.relative_to(core) for file in core.rglob("*.py")]
         if not files:
             raise FileNotFoundError(f"{source} contains no kvraft/core")
         # Python caches modules by name, so each source directory needs its own package name.
         alias = f"kvraft_released_{crc32(bytes(source.resolve())):08x}"
         with TemporaryDirectory() as folder:
             package = Path(folder, alias)
-            package.mkdir()
             for file in files:
-                text = file.read_text("utf-8").replace("kvraft.core", alias)
-                (package / file.name).write_text(text, "utf-8")
+                text = (core / file).read_text("utf-8").replace("kvraft.core", alias)
+                (package / file).parent.mkdir(parents=True, exist_ok=True)
+                (package / file).write_text(text, "utf-8")
             sys.path.insert(0, folder)
             try:
-                names = [file.stem for file in files if file.stem != "__init__"]
+                names = [
+                    ".".join(it.with_suffix("").parts) for it in files if it.stem != "__init__"
+                ]
                 self._modules = {name: importlib.import_module(f"{alias}.{name}") for name in names}
             finally:
                 sys.path.remove(folder)

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     As,
     Command,
@@ -26,13 +26,8 @@ from kvraft.core.commands import (
     decode_entry,
     unwrapped,
 )
-from kvraft.core.frozen import state_hash
-from kvraft.core.history import Revision
-from kvraft.core.layouts import value
-from kvraft.core.leases import lease_not_found
-from kvraft.core.locks import LockChange
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.layouts import value
+from kvraft.core.format.results import (
     LeaseResult,
     OperationResult,
     Refused,
@@ -42,7 +37,12 @@ from kvraft.core.results import (
     TxnResult,
     Unmet,
 )
-from kvraft.replica.batcher import AppliedBatch
+from kvraft.core.frozen import state_hash
+from kvraft.core.machine import StateMachine
+from kvraft.core.tables.history import Revision
+from kvraft.core.tables.leases import lease_not_found
+from kvraft.core.tables.locks import LockChange
+from kvraft.replica.writes.batcher import AppliedBatch
 
 # -- The applied log: every entry with its results and the time when it was first applied
 #

@@ -10,7 +10,7 @@ from itertools import combinations, permutations
 from typing import Final
 
 from kvraft.consensus.log.journal import payload_of
-from kvraft.core.commands import members_in
+from kvraft.core.format.commands import members_in
 from kvraft_chaos.simulation.disk import UNLIMITED_BYTES
 from kvraft_chaos.simulation.member_cluster import Cluster
 from kvraft_chaos.simulation.network import UNLIMITED

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvraft.consensus.settings import Switches
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft_chaos.simulation.application import Bounds, Release
 from kvraft_chaos.simulation.chance import Chance

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from kvraft.core.commands import Command, Reason, Request
-from kvraft.core.commands import Outcome as StoreOutcome
+from kvraft.core.format.commands import Command, Reason, Request
+from kvraft.core.format.commands import Outcome as StoreOutcome
+from kvraft.core.format.results import Refused, Result
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused, Result
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import Store

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from kvraft.core import commands as c
-from kvraft.core.access_commands import (
+from kvraft.core.format import commands as c
+from kvraft.core.format.access_commands import (
     AddToken,
     AddUser,
     Grant,
@@ -18,8 +18,8 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.results import Refused
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.results import Refused
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import open_contents, restore
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.storage.directory import DataDirectory

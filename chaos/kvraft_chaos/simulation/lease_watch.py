@@ -8,8 +8,15 @@ measures when they expire on the simulator's global clock, independently of the 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from kvraft.core.commands import Command
-from kvraft.core.results import CasResult, LeaseResult, LockRequestState, PutResult, Refused, Result
+from kvraft.core.format.commands import Command
+from kvraft.core.format.results import (
+    CasResult,
+    LeaseResult,
+    LockRequestState,
+    PutResult,
+    Refused,
+    Result,
+)
 from kvraft_chaos.model.state import Lease
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.application import Store

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Confirm,
     Delete,
@@ -21,9 +21,15 @@ from kvraft.core.commands import (
     Request,
     Txn,
 )
-from kvraft.core.results import AcquireResult, GuardResult, LeaseResult, LockRequestState, Refused
-from kvraft.replica.locks import Waiter
+from kvraft.core.format.results import (
+    AcquireResult,
+    GuardResult,
+    LeaseResult,
+    LockRequestState,
+    Refused,
+)
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.streams.locks import Waiter
 from kvraft_chaos.simulation.client_process import (
     Answered,
     Answering,

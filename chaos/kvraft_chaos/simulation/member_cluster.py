@@ -6,9 +6,9 @@ from itertools import count
 
 from kvraft.consensus.log.journal import payload_of
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.core.commands import Bootstrap, Configure, Member, MemberDisk, members_in
-from kvraft.core.members import voters, with_learners, without
-from kvraft.core.results import Refused
+from kvraft.core.checks.members import voters, with_learners, without
+from kvraft.core.format.commands import Bootstrap, Configure, Member, MemberDisk, members_in
+from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.storage.directory import identity_of
 from kvraft.storage.errors import StorageError

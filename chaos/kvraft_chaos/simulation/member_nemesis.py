@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.core.commands import Outcome
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import Outcome
+from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.availability import AvailabilityCheck

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.settings import Switches
-from kvraft.core.members import by_name
+from kvraft.core.checks.members import by_name
 from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.campaign import FINAL_IDENTITY, PATIENCE, Campaign

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
 
-from kvraft.core.history import Revision
+from kvraft.core.format.results import KeyValue, LockRequestState
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import KeyValue, LockRequestState
+from kvraft.core.tables.history import Revision
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.applied_log import AppliedEntry, AppliedLog
 

@@ -21,9 +21,9 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.settings import Flow, Switches, Timing
-from kvraft.core.commands import members_in
-from kvraft.core.members import voters
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.checks.members import voters
+from kvraft.core.format.commands import members_in
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import (
     Backup,
     IncompleteBackup,
@@ -37,7 +37,7 @@ from kvraft.node.iteration import LoopIteration
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.interface import BackupReader
-from kvraft.scheduler import Scheduler as NodeScheduler
+from kvraft.scheduling.scheduler import Scheduler as NodeScheduler
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.node_metadata import NodeMetadata, read_metadata

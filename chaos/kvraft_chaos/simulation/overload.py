@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd.kv_pb2 import PutRequest
 from kvraft.etcd.lease_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from kvraft.etcd.watch_pb2 import WatchRequest, WatchResponse

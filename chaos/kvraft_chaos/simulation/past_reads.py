@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from kvraft.core.etcd_reads import PageRead
+from kvraft.core.format.results import KeyValue, Page
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import KeyValue, Page
+from kvraft.core.tables.etcd_reads import PageRead
 
 
 def page_at(

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from kvraft.core.results import RenewalResult, Result
+from kvraft.core.format.results import RenewalResult, Result
 from kvraft_chaos.simulation.scheduler import Action, NodeClock, Scheduler
 
 

@@ -2,8 +2,8 @@
 
 from typing import Final, NamedTuple
 
-from kvraft.core.commands import Configure
-from kvraft.core.members import voters
+from kvraft.core.checks.members import voters
+from kvraft.core.format.commands import Configure
 from kvraft_chaos.simulation.disk import UNLIMITED_BYTES
 from kvraft_chaos.simulation.member_cluster import Cluster
 from kvraft_chaos.simulation.node import SimulatedNode

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from kvraft.core.commands import Configure, Replacement
-from kvraft.core.members import replacing
+from kvraft.core.checks.members import replacing
+from kvraft.core.format.commands import Configure, Replacement
 from kvraft_chaos.simulation.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.member_cluster import Change, Cluster
 from kvraft_chaos.simulation.member_nemesis import Request

@@ -6,10 +6,10 @@ machine. Both must return the same results and reach the same state.
 
 from functools import partial
 
-from kvraft.core.commands import Limit, Outcome, Reason, SetLimits, version_of
-from kvraft.core.etcd_commands import EtcdPut
-from kvraft.core.results import Refused
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import Limit, Outcome, Reason, SetLimits, version_of
+from kvraft.core.format.etcd_commands import EtcdPut
+from kvraft.core.format.results import Refused
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.chance import Chance

@@ -15,7 +15,7 @@ import grpc
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.frontends.metadata import Metadata
-from kvraft.scheduler import Origin
+from kvraft.scheduling.scheduler import Origin
 from kvraft_chaos.simulation.client_process import (
     GIVE_UP,
     RESEND,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Command,
     Fence,
     KeyRequestId,
@@ -23,8 +23,8 @@ from kvraft.core.commands import (
     SessionOpen,
     SessionRequestId,
 )
-from kvraft.core.conditions import Condition
-from kvraft.core.results import Replayed, Resolved, Result, SessionResult
+from kvraft.core.format.conditions import Condition
+from kvraft.core.format.results import Replayed, Resolved, Result, SessionResult
 from kvraft_chaos.simulation.applied_log import MutationTally, PendingMutation, first_told
 from kvraft_chaos.simulation.client_process import (
     RESEND_S,

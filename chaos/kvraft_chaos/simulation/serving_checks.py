@@ -1,5 +1,5 @@
 """Sends reads to the real services of a node, and checks that the node serves its local state only
-when `replica/serving.py` should allow that.
+when `replica/access/serving.py` should allow that.
 
 The checks run on the node, so they also cover responses that are then lost. Runs that use these
 checks never switch access control off.
@@ -15,10 +15,10 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.methods import Method
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Command, Reason
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Command, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.credentials import ABSENT, Credential
+from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.replica.outcomes import Done
 from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.node import SimulatedNode

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from kvraft.consensus.settings import Switches
-from kvraft.core.access_commands import Mode
+from kvraft.core.format.access_commands import Mode
 from kvraft_chaos.simulation import closing
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application

@@ -5,10 +5,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.history import Event, Revision
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.tables.history import Event, Revision
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
+from kvraft.replica.streams.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
 from kvraft_chaos.simulation.application import Bounds, Store
 from kvraft_chaos.simulation.client_process import (
     Answering,

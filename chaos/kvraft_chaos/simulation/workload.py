@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar, cast
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Command,
@@ -26,9 +26,9 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.results import KeyValue, LeaseResult, Page, Refused, Result
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import KeyValue, LeaseResult, Page, Refused, Result
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.applied_log import MutationTally, effects
 from kvraft_chaos.simulation.chance import Chance

@@ -8,7 +8,7 @@ import inspect
 from dataclasses import replace
 from random import Random
 
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.limits import ApplyLimits
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Recorder
 from kvraft_chaos.run.runner import Process

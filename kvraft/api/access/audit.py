@@ -12,7 +12,8 @@ from typing import Final, Protocol, get_args
 from kvraft.api.access.refusals import DeniedRequest
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
-from kvraft.core.access_commands import (
+from kvraft.core.checks.rights import UNRANGED, Rights, described
+from kvraft.core.format.access_commands import (
     AccessCommand,
     AddEtcdUser,
     AddToken,
@@ -31,7 +32,7 @@ from kvraft.core.access_commands import (
     SetQuota,
     SetRole,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     GuardPrefix,
     LeaseRevoke,
     Outcome,
@@ -41,10 +42,9 @@ from kvraft.core.commands import (
     SetInvariant,
     SetLimits,
 )
-from kvraft.core.etcd_commands import Compact
-from kvraft.core.limits import GRANTS_PER_ROLE
-from kvraft.core.results import AccessResult, Refused, Replayed, TokenResult
-from kvraft.core.rights import UNRANGED, Rights, described
+from kvraft.core.format.etcd_commands import Compact
+from kvraft.core.format.limits import GRANTS_PER_ROLE
+from kvraft.core.format.results import AccessResult, Refused, Replayed, TokenResult
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
 Fields = Mapping[str, str | int | Sequence[str]]

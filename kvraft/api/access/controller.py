@@ -16,16 +16,16 @@ from kvraft.api.access.refusals import DeniedRequest, Refusals
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, failure_error
 from kvraft.api.common.requirements import ANY_USER, PUBLIC, START
-from kvraft.core.access_commands import ANONYMOUS, Caller, Grant, Mode
-from kvraft.core.commands import Command, Outcome, Reason
-from kvraft.core.results import Refused
-from kvraft.core.rights import NO_CREDENTIAL, AccessDenial, Rights
-from kvraft.core.versions import ACCESS_SINCE
-from kvraft.replica.credentials import Credential, LoginKind, Permit, Requirement
+from kvraft.core.checks.rights import NO_CREDENTIAL, AccessDenial, Rights
+from kvraft.core.format.access_commands import ANONYMOUS, Caller, Grant, Mode
+from kvraft.core.format.commands import Command, Outcome, Reason
+from kvraft.core.format.results import Refused
+from kvraft.core.format.versions import ACCESS_SINCE
+from kvraft.replica.access.credentials import Credential, LoginKind, Permit, Requirement
+from kvraft.replica.access.serving import LOCKED
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
-from kvraft.replica.retries import Cancellable
-from kvraft.replica.serving import LOCKED
+from kvraft.replica.writes.retries import Cancellable
 
 logger = logging.getLogger("kvraft")
 

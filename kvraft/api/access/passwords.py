@@ -27,8 +27,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from kvraft.api.common.errors import CallError, invalid
-from kvraft.core.access_commands import Password, token_digest
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.access_commands import Password, token_digest
+from kvraft.core.format.commands import Outcome, Reason
 
 PASSWORD_BYTES: Final = 1_024
 TOKEN_PREFIX: Final = b"kvr_login_"

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kvraft.core.access_commands import Grant
-from kvraft.core.commands import Reason
+from kvraft.core.format.access_commands import Grant
+from kvraft.core.format.commands import Reason
 
 LISTED: Final = 1_000
 """Maximum number of distinct refusals that a node lists."""

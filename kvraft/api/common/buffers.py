@@ -8,7 +8,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from kvraft.api.common.errors import CallError
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 
 logger = logging.getLogger("kvraft")
 

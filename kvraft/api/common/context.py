@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requirements import ADMIN
-from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.credentials import ABSENT as ABSENT  # noqa: PLC0414 - for the frontends
-from kvraft.replica.credentials import Credential as Credential  # noqa: PLC0414
-from kvraft.replica.credentials import Requirement
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.replica.access.credentials import ABSENT as ABSENT  # noqa: PLC0414 - for the frontends
+from kvraft.replica.access.credentials import Credential as Credential  # noqa: PLC0414
+from kvraft.replica.access.credentials import Requirement
 
 FENCE_KEY: Final = "kvraft-fence"
 """The metadata key for fencing tokens. A method that does not declare the key rejects it."""

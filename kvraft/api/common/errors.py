@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.results import Malformed, Refused
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.results import Malformed, Refused
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2
 

@@ -7,11 +7,18 @@ from urllib.parse import unquote_to_bytes
 from google.protobuf.descriptor import EnumDescriptor
 
 from kvraft.api.common.errors import CallError, invalid, require
-from kvraft.core.commands import Fence, KeyRequestId, Mutation, Request, RequestId, SessionRequestId
-from kvraft.core.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
-from kvraft.core.conditions import Literal as Operand
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import at, below, not_within, too_many
+from kvraft.core.checks.validation import at, below, not_within, too_many
+from kvraft.core.format.commands import (
+    Fence,
+    KeyRequestId,
+    Mutation,
+    Request,
+    RequestId,
+    SessionRequestId,
+)
+from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.conditions import Literal as Operand
+from kvraft.core.format.limits import RequestLimits
 from kvraft.v1 import kv_pb2
 
 # -- Requests that protobuf cannot decode

@@ -3,10 +3,10 @@
 from enum import Enum, auto
 from typing import Final
 
-from kvraft.core.access_commands import Grant, Mode, Verb
+from kvraft.core.checks.rights import Rights
+from kvraft.core.format.access_commands import Grant, Mode, Verb
 from kvraft.core.machine import StateMachine
-from kvraft.core.rights import Rights
-from kvraft.replica.credentials import Check, all_of
+from kvraft.replica.access.credentials import Check, all_of
 
 
 def _any_user(_machine: StateMachine, _rights: Rights) -> None:

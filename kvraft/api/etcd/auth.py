@@ -25,8 +25,8 @@ from kvraft.api.etcd.results import result_of
 from kvraft.api.execution.calls import Calls
 from kvraft.api.native.logins import Logins
 from kvraft.api.native.members import Retry
-from kvraft.core.access import BUILT_IN_ROLES, Access, role_for_etcd, role_of_etcd
-from kvraft.core.access_commands import (
+from kvraft.core.checks.rights import AccessDenial, Rights, lacks
+from kvraft.core.format.access_commands import (
     ROOT,
     AccessCommand,
     AddEtcdUser,
@@ -42,13 +42,13 @@ from kvraft.core.access_commands import (
     SetAccess,
     SetRole,
 )
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import AccessResult
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult
-from kvraft.core.rights import AccessDenial, Rights, lacks
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.tables.access import BUILT_IN_ROLES, Access, role_for_etcd, role_of_etcd
 from kvraft.etcd import auth_pb2 as pb
-from kvraft.replica.credentials import Requirement
+from kvraft.replica.access.credentials import Requirement
 
 FIRST_REPORTS_S: Final = 4.0
 """Time for which `AuthEnable` waits for the members' first status reports, which they send once a

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvraft.api.common.errors import STATUS, CallError, Status, StatusCode, status_error
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 
 
 def etcd_status(code: StatusCode, text: str) -> Status:

@@ -15,14 +15,14 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
 from kvraft.api.etcd.errors import NO_LEADER
 from kvraft.api.execution.gateway import Gateway, GetState, Handler
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import Command, Fence, Mutation, Outcome, Reason, Request
-from kvraft.core.limits import RequestLimits
+from kvraft.core.checks.validation import fences_refusal, shown
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Command, Fence, Mutation, Outcome, Reason, Request
+from kvraft.core.format.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.validation import fences_refusal, shown
-from kvraft.replica.credentials import Requirement, all_of
+from kvraft.replica.access.credentials import Requirement, all_of
 from kvraft.replica.outcomes import Done, RequestFailure
-from kvraft.replica.retries import Cancellable
+from kvraft.replica.writes.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
 

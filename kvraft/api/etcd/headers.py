@@ -2,7 +2,7 @@
 
 from hashlib import blake2b
 
-from kvraft.core.commands import Peer
+from kvraft.core.format.commands import Peer
 from kvraft.etcd import header_pb2
 from kvraft.replica.interface import Node
 

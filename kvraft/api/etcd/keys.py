@@ -33,14 +33,14 @@ from kvraft.api.etcd.transactions import (
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import CommandCall, ReadCall, UnaryCall, long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
-from kvraft.core.etcd_reads import steps
-from kvraft.core.etcd_validation import etcd_refusal
+from kvraft.core.checks.etcd_validation import etcd_refusal
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
+from kvraft.core.format.results import EtcdResult, Refused
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import EtcdResult, Refused
+from kvraft.core.tables.etcd_reads import steps
 from kvraft.etcd import kv_pb2
-from kvraft.replica.credentials import Requirement
+from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 
 _SORTED_STREAM: Final = Status(

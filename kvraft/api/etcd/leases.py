@@ -22,13 +22,13 @@ from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.keepalives import KeepAliveMessages, KeepAliveStream
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.api.native.leases import is_gone
-from kvraft.core.commands import LeaseRevoke, Outcome, Reason
-from kvraft.core.etcd_commands import EtcdLeaseGrant
-from kvraft.core.leases import lease_not_found
-from kvraft.core.limits import ETCD_TTL_MAX_MS
+from kvraft.core.checks.rights import AccessDenial, Rights
+from kvraft.core.format.commands import LeaseRevoke, Outcome, Reason
+from kvraft.core.format.etcd_commands import EtcdLeaseGrant
+from kvraft.core.format.limits import ETCD_TTL_MAX_MS
+from kvraft.core.format.results import LeaseDescription, LeaseResult, RevokeResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LeaseDescription, LeaseResult, RevokeResult
-from kvraft.core.rights import AccessDenial, Rights
+from kvraft.core.tables.leases import lease_not_found
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.replica.outcomes import Answer, RequestFailure

@@ -16,10 +16,10 @@ from kvraft.api.execution.calls import Calls, Send, granted
 from kvraft.api.execution.executor import long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.api.native.backups import Backups
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.etcd_reads import RangeRead
-from kvraft.core.history import HistoryPoint
-from kvraft.core.members import voters
+from kvraft.core.checks.members import voters
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.tables.etcd_reads import RangeRead
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd import maintenance_pb2
 from kvraft.formats import etcd_snapshot
 from kvraft.problems import Code

@@ -47,7 +47,7 @@ from kvraft.etcd import (
     maintenance_pb2,
     watch_pb2,
 )
-from kvraft.replica.credentials import Requirement
+from kvraft.replica.access.credentials import Requirement
 
 HTTP_PREFIXES: Final = ("/v3/", "/v3beta/")
 """The JSON gateway serves each path of a row under both prefixes."""

@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import Reason
-from kvraft.core.etcd_commands import EtcdRange, EtcdTxn, bounds
+from kvraft.core.checks.rights import AccessDenial, Rights, lacks
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.etcd_commands import EtcdRange, EtcdTxn, bounds
+from kvraft.core.format.results import Refused
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused
-from kvraft.core.rights import AccessDenial, Rights, lacks
 from kvraft.etcd.permission_pb2 import Permission
 
 _ALL: Final = b"\0"

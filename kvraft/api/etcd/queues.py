@@ -16,12 +16,12 @@ from kvraft.api.etcd.errors import STOPPED, translate
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY, requires_leader
 from kvraft.api.etcd.watch_events import next_message
 from kvraft.api.execution.calls import Calls
-from kvraft.core.commands import Reason
-from kvraft.core.keyspace import prefix_end
+from kvraft.core.format.commands import Reason
+from kvraft.core.tables.keyspace import prefix_end
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import Compare, RangeRequest, TxnRequest
-from kvraft.replica.watches import Change, Kind, Watcher, WatchSpec
+from kvraft.replica.streams.watches import Change, Kind, Watcher, WatchSpec
 
 logger = logging.getLogger("kvraft")
 

@@ -12,10 +12,10 @@ from typing import Any, Final
 from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
 from kvraft.api.etcd.errors import etcd_status
 from kvraft.api.execution.long_responses import LARGE_BYTES, Building, EncodedResponse, Workspace
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.etcd_reads import RangeRead, Row
-from kvraft.core.history import HistoryPoint
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
+from kvraft.core.tables.etcd_reads import RangeRead, Row
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd import kv_pb2
 
 SORTED_ROW_BYTES: Final = 64

@@ -3,7 +3,7 @@
 from typing import TypeVar
 
 from kvraft.api.common.errors import failure_error, refused_error
-from kvraft.core.results import Refused, Replayed, Result
+from kvraft.core.format.results import Refused, Replayed, Result
 from kvraft.replica.outcomes import Answer, RequestFailure
 
 R = TypeVar("R", bound=Result)

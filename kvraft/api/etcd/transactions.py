@@ -15,9 +15,9 @@ from kvraft.api.etcd.ranges import (
     too_large,
 )
 from kvraft.api.execution.long_responses import Building, EncodedResponse, Workspace
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compare,
     EtcdDelete,
     EtcdOperation,
@@ -25,8 +25,8 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.etcd_reads import Row, Step
-from kvraft.core.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES, RANGE_READ_KEYS
+from kvraft.core.format.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES, RANGE_READ_KEYS
+from kvraft.core.tables.etcd_reads import Row, Step
 from kvraft.etcd import kv_pb2
 
 LIST_ENTRIES: Final = 128

@@ -7,11 +7,11 @@ therefore encoded once, and all watches reuse those bytes.
 from typing import Final, NamedTuple
 
 from kvraft.api.etcd.ranges import add_rows
-from kvraft.core.etcd_commands import bounds
-from kvraft.core.keyspace import Record, prefix_end
+from kvraft.core.format.etcd_commands import bounds
+from kvraft.core.tables.keyspace import Record, prefix_end
 from kvraft.etcd import mvcc_pb2, watch_pb2
-from kvraft.replica.watches import Change, Kind, Message, Watcher, WatchSpec
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.replica.streams.watches import Change, Kind, Message, Watcher, WatchSpec
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 _FIRST_ENCODING: Final = 2
 """Index of the etcd API's two slots in the cache `Change.encoded`: the event without the previous

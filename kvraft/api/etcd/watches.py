@@ -18,10 +18,10 @@ from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_message
 from kvraft.api.execution.calls import Calls, OpenStreams, Send, arrived
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.watches import Change, EventsDroppedError, Message, Watcher
-from kvraft.scheduler import Priority
+from kvraft.replica.streams.watches import Change, EventsDroppedError, Message, Watcher
+from kvraft.scheduling.scheduler import Priority
 
 NO_WATCH: Final = -1
 """The watch ID in the response to a rejected create request, and in a progress notification for all

@@ -15,11 +15,11 @@ from kvraft.api.execution.executor import Call, CommandCall, Execution, ReadCall
 from kvraft.api.execution.gateway import Gateway, future_of
 from kvraft.api.execution.long_responses import SliceQueue
 from kvraft.api.execution.traffic import CURRENT
-from kvraft.core.commands import Command
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.commands import Command
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import Refused, Replayed, Result
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused, Replayed, Result
-from kvraft.replica.credentials import Requirement
+from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 

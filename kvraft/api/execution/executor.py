@@ -16,13 +16,13 @@ from kvraft.api.common.requirements import ADMIN, PUBLIC
 from kvraft.api.execution.gateway import Gateway, GetState
 from kvraft.api.execution.long_responses import LongResponse, SliceQueue
 from kvraft.api.execution.traffic import OK, end_of, log_index
-from kvraft.core.commands import Acquire, Command, Outcome, Reason
-from kvraft.core.layouts import value
+from kvraft.core.format.commands import Acquire, Command, Outcome, Reason
+from kvraft.core.format.layouts import value
 from kvraft.core.machine import StateMachine
-from kvraft.replica.credentials import Requirement
-from kvraft.replica.locks import Waiter
+from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.retries import Cancellable
+from kvraft.replica.streams.locks import Waiter
+from kvraft.replica.writes.retries import Cancellable
 
 Into = TypeVar("Into")
 

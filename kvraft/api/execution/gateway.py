@@ -21,19 +21,27 @@ from kvraft.api.common.errors import CallError, failure_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.common.requirements import PUBLIC
-from kvraft.core.access import Owner
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Acquire, Command, LeaseRevoke, Outcome, Reason, Release, Request
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import (
+    Acquire,
+    Command,
+    LeaseRevoke,
+    Outcome,
+    Reason,
+    Release,
+    Request,
+)
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE, MANY_LEASES_SINCE
 from kvraft.core.machine import StateMachine
-from kvraft.core.state import EMPTY_REVISION
-from kvraft.core.versions import LIFE_CYCLES_SINCE, MANY_LEASES_SINCE
-from kvraft.replica.credentials import ABSENT, OUTLIVED, Credential, Requirement
+from kvraft.core.tables.access import Owner
+from kvraft.core.tables.state import EMPTY_REVISION
+from kvraft.replica.access.credentials import ABSENT, OUTLIVED, Credential, Requirement
 from kvraft.replica.interface import Node
-from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Done, RequestFailure
-from kvraft.replica.retries import Cancellable
-from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
+from kvraft.replica.streams.locks import Waiter
+from kvraft.replica.streams.watches import WatchEnd, Watcher, WatchSpec
+from kvraft.replica.writes.retries import Cancellable
 from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
@@ -364,7 +372,7 @@ class Gateway:
     # -- Reads
 
     def _serves_locally(self) -> bool:
-        """Return whether this API may serve local state, by the rule in `replica/serving.py`."""
+        """Return whether this API may serve local state (`replica/access/serving.py`)."""
         return self._serving.has_caught_up
 
     def _age_ms(self) -> float:

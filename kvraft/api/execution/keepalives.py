@@ -18,11 +18,11 @@ from kvraft.api.common.requests import Unreadable
 from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.calls import Calls, Responses, Send, arrived
 from kvraft.api.execution.executor import CommandCall, Execution
-from kvraft.core.commands import LeaseKeepAlive, RenewLeases
-from kvraft.core.limits import RENEWED_LEASES
-from kvraft.core.results import SKIPPED, RenewalResult
-from kvraft.replica.keepalives import result_for
+from kvraft.core.format.commands import LeaseKeepAlive, RenewLeases
+from kvraft.core.format.limits import RENEWED_LEASES
+from kvraft.core.format.results import SKIPPED, RenewalResult
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.writes.keepalives import result_for
 
 _NOT_RENEWED = frozenset({0, SKIPPED})
 """The TTL results with which a batched renewal reports that it did not renew a lease. Such a lease

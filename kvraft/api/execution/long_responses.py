@@ -12,7 +12,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.execution.gateway import GetState
 from kvraft.core.machine import StateMachine
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 LARGE_BYTES: Final = 256 << 10
 """A response that is expected to reach this size counts as large."""

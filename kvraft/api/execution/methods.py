@@ -20,7 +20,7 @@ from kvraft.api.common.requests import Unreadable
 from kvraft.api.common.requirements import PER_REQUEST, Unchecked
 from kvraft.api.execution.gateway import Handler
 from kvraft.api.execution.unary import DataMethod
-from kvraft.replica.credentials import Requirement
+from kvraft.replica.access.credentials import Requirement
 
 LARGEST_MESSAGE_BYTES: Final = (1 << 31) - 1
 

@@ -24,9 +24,9 @@ from kvraft.api.common.context import ABSENT, Credential
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import Gateway
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Outcome, Reason
-from kvraft.scheduler import Job, Priority
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.scheduling.scheduler import Job, Priority
 
 FAIR_SHARE_COUNT: Final = 4
 """Addresses that hold at most this many connections or calls are treated equally, and are evicted

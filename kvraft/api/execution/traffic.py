@@ -9,12 +9,12 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from kvraft.api.common.errors import CallError
-from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.activity import Activity, ClusterActivity
-from kvraft.replica.contention import Histogram
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.timings import BOUNDS_S, PARTS
+from kvraft.replica.stats.activity import Activity, ClusterActivity
+from kvraft.replica.stats.contention import Histogram
+from kvraft.replica.stats.timings import BOUNDS_S, PARTS
 from kvraft.v1 import kv_pb2
 
 logger = logging.getLogger("kvraft")

@@ -11,8 +11,8 @@ from kvraft.api.execution.gateway import Gateway
 from kvraft.api.execution.long_responses import SliceQueue
 from kvraft.api.execution.strangers import Allowance
 from kvraft.api.execution.traffic import UNANSWERED, Traffic
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.layouts import value
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.layouts import value
 
 
 class CallCounter:

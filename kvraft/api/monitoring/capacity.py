@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from kvraft.api.execution.strangers import Strangers
-from kvraft.core.limits import QUOTAS, ROLES, USERS
+from kvraft.core.format.limits import QUOTAS, ROLES, USERS
 from kvraft.problems import Code, Problem
 from kvraft.replica.interface import Node
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import RequestFailure
 

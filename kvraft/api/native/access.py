@@ -23,8 +23,10 @@ from kvraft.api.native.access_messages import (
     user_message,
 )
 from kvraft.api.native.logins import Logins
-from kvraft.core.access import BUILT_IN_ROLES, Access, User
-from kvraft.core.access_commands import (
+from kvraft.core.checks.access_validation import access_refusal
+from kvraft.core.checks.rights import described
+from kvraft.core.checks.validation import not_within
+from kvraft.core.format.access_commands import (
     ROOT,
     AccessCommand,
     AddToken,
@@ -45,13 +47,11 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.access_validation import access_refusal
-from kvraft.core.commands import Command, Outcome, Reason, Request
+from kvraft.core.format.commands import Command, Outcome, Reason, Request
+from kvraft.core.format.results import AccessResult, RemovalResult, TokenResult
+from kvraft.core.format.versions import ACCESS_SINCE
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult, RemovalResult, TokenResult
-from kvraft.core.rights import described
-from kvraft.core.validation import not_within
-from kvraft.core.versions import ACCESS_SINCE
+from kvraft.core.tables.access import BUILT_IN_ROLES, Access, User
 from kvraft.formats.tokens import new_token
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, RequestFailure

@@ -5,13 +5,13 @@ from collections.abc import Iterable, Sequence
 from kvraft.api.common.errors import invalid, require
 from kvraft.api.common.requests import no_choice
 from kvraft.api.common.requirements import BACKUP
-from kvraft.core.access import BUILT_IN_ROLES, Credential, User
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.field_checks import too_many
-from kvraft.core.limits import GRANTS_PER_ROLE
-from kvraft.core.prefixes import prefix_end
-from kvraft.core.quotas import LeaseQuota, Quota
-from kvraft.core.rights import UNRANGED
+from kvraft.core.checks.field_checks import too_many
+from kvraft.core.checks.rights import UNRANGED
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.limits import GRANTS_PER_ROLE
+from kvraft.core.format.prefixes import prefix_end
+from kvraft.core.tables.access import BUILT_IN_ROLES, Credential, User
+from kvraft.core.tables.quotas import LeaseQuota, Quota
 from kvraft.v1 import access_pb2, kv_pb2
 
 _VERBS = {each.value: each for each in Verb}

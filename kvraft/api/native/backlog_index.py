@@ -15,10 +15,10 @@ from typing import Final, Literal, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
 
-from kvraft.core.commands import Fence
-from kvraft.core.history import HistoryPoint
+from kvraft.core.format.commands import Fence
 from kvraft.core.machine import StateMachine
-from kvraft.scheduler import Job, Priority, Scheduler
+from kvraft.core.tables.history import HistoryPoint
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 STEP_KEYS: Final = 1_000
 """Maximum number of key names, history events or in-progress runs that one step of the index reads.

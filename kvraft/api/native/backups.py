@@ -13,7 +13,7 @@ from kvraft.api.common.requests import ReadOptions, is_serializable
 from kvraft.api.execution.calls import Calls, Send, granted
 from kvraft.api.execution.gateway import future_of
 from kvraft.api.monitoring.health import READ_S
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.interface import BackupReader, Node
 from kvraft.v1 import cluster_pb2
 

@@ -17,8 +17,17 @@ from kvraft.api.native.locks import fill_place
 from kvraft.api.native.member_watches import MemberWatches
 from kvraft.api.native.members import peer_addresses, reconfigure
 from kvraft.consensus.interface import Role
-from kvraft.core.access_commands import Mode, Verb
-from kvraft.core.commands import (
+from kvraft.core.checks.members import (
+    admitted,
+    removal_of,
+    replacement_by,
+    replacing,
+    with_learners,
+    without,
+)
+from kvraft.core.checks.validation import shown
+from kvraft.core.format.access_commands import Mode, Verb
+from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Configure,
     GuardPrefix,
@@ -30,7 +39,7 @@ from kvraft.core.commands import (
     SetInvariant,
     SetLimits,
 )
-from kvraft.core.limits import (
+from kvraft.core.format.limits import (
     CHANGEABLE,
     LIMITS_SINCE,
     ApplyLimits,
@@ -38,23 +47,20 @@ from kvraft.core.limits import (
     default_limits,
     range_of,
 )
-from kvraft.core.machine import StateMachine
-from kvraft.core.members import (
-    admitted,
-    removal_of,
-    replacement_by,
-    replacing,
-    with_learners,
-    without,
+from kvraft.core.format.results import (
+    GuardResult,
+    InvariantResult,
+    LimitsResult,
+    Refused,
+    RevisionResult,
 )
-from kvraft.core.results import GuardResult, InvariantResult, LimitsResult, Refused, RevisionResult
-from kvraft.core.validation import shown
-from kvraft.core.versions import known_version
+from kvraft.core.format.versions import known_version
+from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
-from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
-from kvraft.replica.contention import Histogram as Counted
-from kvraft.replica.forwarding import Report
 from kvraft.replica.interface import Node, NodeStatus, StateHash
+from kvraft.replica.stats.contention import BOUNDS_MS, Contention, LockRow
+from kvraft.replica.stats.contention import Histogram as Counted
+from kvraft.replica.writes.forwarding import Report
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 # -- Invariants and guards

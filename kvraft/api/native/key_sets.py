@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvraft.api.common.errors import require
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.limits import RequestLimits
-from kvraft.core.rights import compile_grants
-from kvraft.core.validation import not_within, range_refusal
-from kvraft.replica.credentials import all_of
+from kvraft.core.checks.rights import compile_grants
+from kvraft.core.checks.validation import not_within, range_refusal
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.limits import RequestLimits
+from kvraft.replica.access.credentials import all_of
 from kvraft.v1 import kv_pb2
 
 RANGES_MAX: Final = 256

@@ -20,8 +20,16 @@ from kvraft.api.common.requests import (
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import (
+    at,
+    name_refusal,
+    not_within,
+    range_refusal,
+    too_large,
+    too_many,
+)
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -36,11 +44,8 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.etcd_reads import PageRead
-from kvraft.core.keyspace import prefix_end
-from kvraft.core.limits import RequestLimits
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     GetResult,
@@ -54,7 +59,9 @@ from kvraft.core.results import (
     UpdateResult,
     bounded,
 )
-from kvraft.core.validation import at, name_refusal, not_within, range_refusal, too_large, too_many
+from kvraft.core.machine import StateMachine
+from kvraft.core.tables.etcd_reads import PageRead
+from kvraft.core.tables.keyspace import prefix_end
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
@@ -122,7 +129,7 @@ def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions
     )
 
 
-# -- Converting requests to commands, which `core.validation` checks
+# -- Converting requests to commands, which `core.checks.validation` checks
 
 
 PLAIN: Final = {

@@ -13,12 +13,12 @@ from kvraft.api.execution.calls import Calls, OpenStreams, Send, sending_all
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.keepalives import KeepAliveMessages, KeepAliveStream
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.core.access import Owner
-from kvraft.core.access_commands import Verb
-from kvraft.core.commands import LeaseGrant, LeaseRevoke, Outcome, Reason
+from kvraft.core.checks.validation import lease_id_refusal
+from kvraft.core.format.access_commands import Verb
+from kvraft.core.format.commands import LeaseGrant, LeaseRevoke, Outcome, Reason
+from kvraft.core.format.results import LeaseResult, Refused, Result, RevokeResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
-from kvraft.core.validation import lease_id_refusal
+from kvraft.core.tables.access import Owner
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lease_pb2
 

@@ -17,11 +17,12 @@ from kvraft.api.common.requests import (
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
-from kvraft.core.limits import RequestLimits
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.checks.rights import AccessDenial, Rights, lacks
+from kvraft.core.checks.validation import fence_refusal, name_refusal, not_within, too_large
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Acquire, Confirm, Fence, LockMode, Release
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import (
     AcquireResult,
     Ending,
     LockDescription,
@@ -29,10 +30,9 @@ from kvraft.core.results import (
     LockRequestState,
     ReleaseResult,
 )
-from kvraft.core.rights import AccessDenial, Rights, lacks
-from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
-from kvraft.replica.locks import Waiter
+from kvraft.core.machine import StateMachine
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.streams.locks import Waiter
 from kvraft.v1 import lock_pb2
 
 # -- Converting requests and results

@@ -11,13 +11,19 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requirements import PUBLIC
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway
-from kvraft.core.access import Access
-from kvraft.core.access_commands import AddLogin, EndLogin, LoginCommand, Password, token_digest
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.results import Refused
-from kvraft.core.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.access_commands import (
+    AddLogin,
+    EndLogin,
+    LoginCommand,
+    Password,
+    token_digest,
+)
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.results import Refused
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.tables.access import Access
 from kvraft.formats.tokens import bare_token, new_token
-from kvraft.replica.credentials import Credential, LoginKind
+from kvraft.replica.access.credentials import Credential, LoginKind
 from kvraft.replica.outcomes import Answer, RequestFailure
 
 

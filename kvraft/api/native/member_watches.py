@@ -13,7 +13,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.calls import Send
 from kvraft.api.execution.gateway import Gateway
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.interface import Node
 from kvraft.v1 import cluster_pb2
 

@@ -40,13 +40,13 @@ from kvraft.api.execution.traffic import (
     SLOW_S,
     Traffic,
 )
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.results import encode_result
-from kvraft.core.validation import not_within
-from kvraft.replica.credentials import Requirement
+from kvraft.core.checks.validation import not_within
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.results import encode_result
+from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.traits import TRAITS
+from kvraft.replica.writes.traits import TRAITS
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], Call]

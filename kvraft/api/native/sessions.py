@@ -11,8 +11,8 @@ from kvraft.api.native.keys import (
     fill_unmet,
     fill_written,
 )
-from kvraft.core.commands import Resolve, SessionClose, SessionOpen
-from kvraft.core.results import (
+from kvraft.core.format.commands import Resolve, SessionClose, SessionOpen
+from kvraft.core.format.results import (
     AccessResult,
     CasResult,
     DeleteResult,

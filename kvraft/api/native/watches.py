@@ -15,13 +15,13 @@ from kvraft.api.common.requests import least, page_limit
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry, span_of
-from kvraft.core.history import Cause
-from kvraft.core.limits import RequestLimits
+from kvraft.core.checks.validation import name_refusal
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import KeyValue
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import KeyValue
-from kvraft.core.validation import name_refusal
-from kvraft.replica.watches import Change, Kind, Message, WatchSpec
-from kvraft.scheduler import Priority
+from kvraft.core.tables.history import Cause
+from kvraft.replica.streams.watches import Change, Kind, Message, WatchSpec
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import watch_pb2
 
 HISTORY_PAGE_MAX: Final = 200

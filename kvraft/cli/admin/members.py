@@ -16,7 +16,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.cli.ui.reachability import NoEndpointReachable
 from kvraft.cli.ui.suggestions import NO_MEMBER_COMMANDS
-from kvraft.core.versions import records_replacements
+from kvraft.core.format.versions import records_replacements
 from kvraft.formats.printable import printable
 from kvraft_client.errors import (
     InvalidRequest,

@@ -113,7 +113,7 @@ def check(
     The check needs as much memory as a node. Exit status 1 if the file is damaged, truncated or not
     a backup.
     """
-    from kvraft.core.versions import RELEASES  # noqa: PLC0415 - server code
+    from kvraft.core.format.versions import RELEASES  # noqa: PLC0415 - server code
     from kvraft.datadir.open_disk import described_mode, read_backup  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import StorageError  # noqa: PLC0415

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.limits import RequestLimits
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import is_compressed, is_etcd_snapshot, opened

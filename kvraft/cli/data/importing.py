@@ -16,8 +16,8 @@ from kvraft.cli.ui.arguments import Fences, bytes_of, fences_in, path_of
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, printing_result, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, progress_bar
-from kvraft.core.limits import RequestLimits
-from kvraft.core.versions import LARGE_VALUES_SINCE
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.versions import LARGE_VALUES_SINCE
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import STDIN
 from kvraft.platforms import END_OF_INPUT

@@ -16,7 +16,7 @@ from kvraft.consensus.messages import (
     VoteRequest,
 )
 from kvraft.consensus.shared import Shared
-from kvraft.window import RecentMinimum
+from kvraft.scheduling.window import RecentMinimum
 
 # -- Heartbeats
 # Heartbeats are numbered, and each response echoes the number. The leader uses the responses to

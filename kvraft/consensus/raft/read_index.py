@@ -17,7 +17,7 @@ from kvraft.consensus.links import Links
 from kvraft.consensus.messages import ReadAnswer, ReadAsk
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.shared import Shared
-from kvraft.window import RecentMinimum, Window
+from kvraft.scheduling.window import RecentMinimum, Window
 
 
 @dataclass(slots=True)

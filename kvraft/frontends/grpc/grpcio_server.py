@@ -18,13 +18,13 @@ from kvraft.api.execution.long_responses import LARGE_BYTES, EncodedResponse
 from kvraft.api.execution.methods import LARGEST_MESSAGE_BYTES, Method
 from kvraft.api.execution.strangers import Reservation, Strangers
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.compression import GZIP_MAGIC, unpacked
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of, status_for
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, ClientAuth, TlsPem
-from kvraft.scheduler import Origin
+from kvraft.scheduling.scheduler import Origin
 
 _ACCEPTED_ENCODINGS = 1 << grpc.Compression.NoCompression | 1 << grpc.Compression.Gzip
 

@@ -20,7 +20,7 @@ from kvraft.api.common.errors import STATUS as CODES
 from kvraft.api.common.errors import CallError, StatusCode, details_of
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential

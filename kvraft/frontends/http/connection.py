@@ -20,7 +20,7 @@ from kvraft.api.common.context import Credential
 from kvraft.api.execution.strangers import Reservation
 from kvraft.api.services import Services
 from kvraft.frontends.metadata import TOKEN_KEYS, certificate_of, token_credential
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
 

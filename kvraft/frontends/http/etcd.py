@@ -18,7 +18,7 @@ from kvraft.api.etcd.errors import etcd_status, translate
 from kvraft.api.etcd.maintenance import ETCD_VERSION, lacks_space
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     JSON_TYPE,
@@ -35,7 +35,7 @@ from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
 from kvraft.frontends.http.json_steps import BLOCK_BYTES, blocks_of
 from kvraft.frontends.metadata import context_of
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 from kvraft.v1 import error_pb2
 
 VERSION_PATH: Final = "/version"

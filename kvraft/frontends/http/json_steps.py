@@ -7,7 +7,7 @@ from typing import Any, Final
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 SMALL_BYTES: Final = 4 << 10
 """A message up to this size is converted at once."""

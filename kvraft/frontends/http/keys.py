@@ -7,7 +7,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from kvraft.api.common.requests import fences_in
-from kvraft.core.keyspace import prefix_end
+from kvraft.core.tables.keyspace import prefix_end
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     JSON_TYPE,
@@ -26,7 +26,7 @@ from kvraft.frontends.http.calls import (
 )
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.frontends.http.watches import Watches
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 SERVICE: Final = "/kvraft.v1.KVService"

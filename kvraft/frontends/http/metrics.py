@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.api.execution.traffic import OK
 from kvraft.api.services import Services
 from kvraft.consensus.interface import PeerStatus, Role
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Reason
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Reason
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.net.client_listener import ClientListener
 from kvraft.problems import Code
-from kvraft.replica.contention import Histogram
-from kvraft.scheduler import ClassUsage
+from kvraft.replica.stats.contention import Histogram
+from kvraft.scheduling.scheduler import ClassUsage
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry

@@ -16,7 +16,7 @@ from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.methods import HTTP_PREFIXES as ETCD_PREFIXES
 from kvraft.api.services import Services
 from kvraft.consensus.interface import ConsensusStatus
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.http import etcd
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,

@@ -11,7 +11,7 @@ from kvraft.api.common.errors import CallError
 from kvraft.api.common.requests import ReadOptions
 from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.services import Services
-from kvraft.core.access_commands import Grant, Verb
+from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     SAFE,
@@ -29,7 +29,7 @@ from kvraft.frontends.http.calls import (
 )
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.frontends.http.json_steps import SMALL_BYTES
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import watch_pb2
 
 WATCH: Final = "/kvraft.v1.WatchService/Watch"

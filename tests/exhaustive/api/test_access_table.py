@@ -9,9 +9,9 @@ import pytest
 from closed_node import PIPELINE, USERS, bearer, closed_node
 from method_samples import METHODS, sample
 
-from kvraft.core.access_commands import Mode, SetAccess
-from kvraft.core.commands import Put
-from kvraft.core.history import Cause
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import Put
+from kvraft.core.tables.history import Cause
 from kvraft.frontends.http.server import HttpServer, pages
 from kvraft.v1 import kv_pb2
 

@@ -14,8 +14,8 @@ from grpc_wire import FRONTENDS, failing
 from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.api.etcd import ranges
 from kvraft.api.execution.long_responses import LongResponse
-from kvraft.core.commands import Entry, Put
-from kvraft.core.etcd_commands import EtcdDelete
+from kvraft.core.format.commands import Entry, Put
+from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from tests.harness.waiting import eventually

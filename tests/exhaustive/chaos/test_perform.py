@@ -9,7 +9,7 @@ from http_node import serving
 from scripted_node import ScriptedNode
 from sequential_store import SequentialStore
 
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.http_channel import HttpNodes
 from kvraft_chaos.workloads import perform

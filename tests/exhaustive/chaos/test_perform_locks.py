@@ -9,7 +9,7 @@ import pytest_asyncio
 from http_node import serving
 from scripted_node import ScriptedNode
 
-from kvraft.core.commands import Entry, Outcome, Reason, Resolve
+from kvraft.core.format.commands import Entry, Outcome, Reason, Resolve
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Recorder

@@ -18,7 +18,7 @@ from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtur
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft.core.access_commands import token_digest
+from kvraft.core.format.access_commands import token_digest
 from kvraft.v1 import access_pb2, access_pb2_grpc
 from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, PermissionDenied, QuotaExceeded

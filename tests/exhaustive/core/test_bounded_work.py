@@ -8,7 +8,8 @@ from itertools import pairwise
 import pytest
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import (
+from kvraft.core.apply.writes import Changed, apply_actions
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Delete,
@@ -24,20 +25,19 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, Clause, Operator, Target
-from kvraft.core.etcd_reads import PageRead
-from kvraft.core.history import Chunk
-from kvraft.core.json_value import JsonBudget
-from kvraft.core.keyspace import Keyspace, Table
-from kvraft.core.limits import (
+from kvraft.core.format.conditions import All, Clause, Operator, Target
+from kvraft.core.format.json_value import JsonBudget
+from kvraft.core.format.limits import (
     DISCARDED_PER_APPLY,
     PAGE_READ_KEYS,
     RANGE_READ_KEYS,
     ApplyLimits,
     RequestLimits,
 )
-from kvraft.core.results import DeleteResult, Refused, TxnResult
-from kvraft.core.writes import Changed, apply_actions
+from kvraft.core.format.results import DeleteResult, Refused, TxnResult
+from kvraft.core.tables.etcd_reads import PageRead
+from kvraft.core.tables.history import Chunk
+from kvraft.core.tables.keyspace import Keyspace, Table
 from kvraft_chaos.simulation.past_reads import page_at
 
 LIMITS = ApplyLimits()
@@ -364,8 +364,8 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
 
 
 def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_BYTES", 10_000)
-    monkeypatch.setattr("kvraft.core.etcd_reads.RANGE_READ_EVENTS", 500)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_BYTES", 10_000)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS", 500)
     machine = bootstrapped()
     fill(machine, 2_000)
     at = machine.revision
@@ -386,7 +386,7 @@ def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
 
 
 def test_a_page_of_an_older_revision_is_unaffected_by_new_writes(monkeypatch):
-    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", 1)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.PAGE_READ_KEYS", 1)
     machine = bootstrapped()
     fill(machine, 20)
     at = machine.revision

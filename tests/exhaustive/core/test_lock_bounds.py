@@ -6,10 +6,10 @@ import pytest
 from core_locks import SHARED, acquire, free, standings, tokens, with_lease
 from core_states import apply, bootstrapped
 
-from kvraft.core import keyspace
-from kvraft.core.commands import Confirm, LeaseGrant, LeaseRevoke, Reason
-from kvraft.core.keyspace import Table
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import Confirm, LeaseGrant, LeaseRevoke, Reason
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.tables import keyspace
+from kvraft.core.tables.keyspace import Table
 
 LIMITS = ApplyLimits()
 

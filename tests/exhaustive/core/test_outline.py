@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Reason
-from kvraft.core.results import (
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     GetResult,

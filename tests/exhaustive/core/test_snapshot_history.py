@@ -6,9 +6,9 @@ from random import Random
 import pytest
 from core_states import encoding, loaded, upgraded
 
-from kvraft.core.commands import Entry
-from kvraft.core.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
-from kvraft.core.limits import HISTORY_CHUNK_EVENTS
+from kvraft.core.format.commands import Entry
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.format.limits import HISTORY_CHUNK_EVENTS
 
 REVISIONS = 600
 

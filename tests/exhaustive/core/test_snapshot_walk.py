@@ -4,7 +4,7 @@ from core_states import apply, bootstrapped, digest, encoding, loaded
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Delete,

@@ -11,7 +11,7 @@ import raw_http2 as h2
 from frontend_node import MEGABYTE, serving
 
 from kvraft.api.common.buffers import SMALL_BYTES, BufferBudget
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import AsyncClient

@@ -13,7 +13,7 @@ from http_node import answer, close, serving
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.frontends.http.connection import HttpLimits
 from tests.harness.waiting import eventually
 

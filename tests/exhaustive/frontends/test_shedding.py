@@ -6,11 +6,11 @@ import pytest
 import raw_http2 as h2
 from frontend_node import serving
 
-from kvraft.core.commands import LeaseGrant, Put
+from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.etcd import kv_pb2 as etcd_pb2
 from kvraft.frontends.grpc.nghttp2 import connection, shedding
 from kvraft.frontends.grpc.nghttp2.shedding import Shedder
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 from core_campaign import SMALL_PIECES, AccessCampaign
 
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.access import COMMANDS, LOCKS
 

@@ -9,10 +9,10 @@ import pytest
 from core_campaign import SMALL_PIECES, EtcdCampaign
 from core_etcd import EtcdPair
 
-from kvraft.core.commands import Reason
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
+from kvraft.core.format.limits import ApplyLimits
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.etcd import COMMANDS

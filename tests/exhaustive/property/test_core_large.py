@@ -8,17 +8,17 @@ from core_campaign import SMALL_PIECES, AccessCampaign, EtcdCampaign
 from core_states import knowing
 from core_traffic import KEYS, SMALL_LIMITS
 
-from kvraft.core.commands import Acquire, LeaseRevoke, Put, Release, Upgrade
-from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.history import Cause
+from kvraft.core.format.commands import Acquire, LeaseRevoke, Put, Release, Upgrade
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import Paused, StateMachine
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.tables.history import Cause
 
 SEEDS = 4
 LARGE_AT_ONCE = {
-    "kvraft.core.history.LARGE_EVENTS": 0,
-    "kvraft.core.history_search.LARGE_EVENTS": 0,
-    "kvraft.core.leases.SORTED_LEASE_KEYS": 1,
+    "kvraft.core.tables.history.LARGE_EVENTS": 0,
+    "kvraft.core.tables.history_search.LARGE_EVENTS": 0,
+    "kvraft.core.tables.leases.SORTED_LEASE_KEYS": 1,
 }
 
 

@@ -15,8 +15,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from kvraft.core.commands import RaiseRevision, Reason, Upgrade
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import RaiseRevision, Reason, Upgrade
+from kvraft.core.format.versions import NEWEST_VERSION
 
 
 class Machine(RuleBasedStateMachine):

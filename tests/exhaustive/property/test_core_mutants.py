@@ -5,16 +5,19 @@ from dataclasses import replace
 import pytest
 from core_campaign import SMALL_PIECES, Campaign
 
-from kvraft.core import conditions, lock_queues, locks, machine, writes
-from kvraft.core.commands import request_hash
-from kvraft.core.conditions import Operator
-from kvraft.core.deduplication import Deduplication
-from kvraft.core.guards import Guards, Invariants
-from kvraft.core.history import History
-from kvraft.core.lock_queues import LockQueues
-from kvraft.core.locks import EndedLockRequests
-from kvraft.core.results import ReleaseResult, Unmet
-from kvraft.core.writes import Overlay, Plan
+from kvraft.core import machine
+from kvraft.core.apply import lock_queues, writes
+from kvraft.core.apply.lock_queues import LockQueues
+from kvraft.core.apply.writes import Overlay, Plan
+from kvraft.core.format import conditions
+from kvraft.core.format.commands import request_hash
+from kvraft.core.format.conditions import Operator
+from kvraft.core.format.results import ReleaseResult, Unmet
+from kvraft.core.tables import locks
+from kvraft.core.tables.deduplication import Deduplication
+from kvraft.core.tables.guards import Guards, Invariants
+from kvraft.core.tables.history import History
+from kvraft.core.tables.locks import EndedLockRequests
 
 OPERATIONS = 2_500
 SEEDS = range(1, 17)

@@ -18,9 +18,8 @@ from core_traffic import KEYS, PASSED_MS
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.core import commands as c
-from kvraft.core import etcd_reads
-from kvraft.core.access_commands import (
+from kvraft.core.format import commands as c
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddUser,
     Caller,
@@ -30,11 +29,12 @@ from kvraft.core.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.etcd_commands import Compact, EtcdPut, EtcdRange, EtcdTxn, EtcdWrite
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.etcd_commands import Compact, EtcdPut, EtcdRange, EtcdTxn, EtcdWrite
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import EtcdResult, Refused
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import EtcdResult, Refused
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.tables import etcd_reads
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.mutants import MUTANTS

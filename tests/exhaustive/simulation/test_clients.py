@@ -9,9 +9,16 @@ import pytest
 from grpc import StatusCode
 from watched_log import WatchedLog
 
-from kvraft.core.commands import Action, ActionKind, LeaseGrant, Put, Txn, Update
-from kvraft.core.results import Ending, LeaseResult, LockRequestState, PutResult, Replayed, Unmet
-from kvraft.replica.forwarding import Forwarder
+from kvraft.core.format.commands import Action, ActionKind, LeaseGrant, Put, Txn, Update
+from kvraft.core.format.results import (
+    Ending,
+    LeaseResult,
+    LockRequestState,
+    PutResult,
+    Replayed,
+    Unmet,
+)
+from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.campaign import draw_settings
 from kvraft_chaos.simulation.chance import Chance

@@ -7,11 +7,11 @@ import pytest
 
 from kvraft.consensus.interface import Role
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.core.commands import Delete, LeaseGrant, LeaseKeepAlive, Put, Txn
-from kvraft.core.limits import ApplyLimits
-from kvraft.replica import catch_up
+from kvraft.core.format.commands import Delete, LeaseGrant, LeaseKeepAlive, Put, Txn
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
+from kvraft.replica.writes import catch_up
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.node import DATA, ENTRY_BYTES, Settings
 from kvraft_chaos.simulation.world import World

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.core.leases import Leases
-from kvraft.replica.watches import WatchHub
+from kvraft.core.tables.leases import Leases
+from kvraft.replica.streams.watches import WatchHub
 from kvraft_chaos.simulation import overload
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload

@@ -24,7 +24,7 @@ from kvraft.cli.data.migration import (
 from kvraft.cli.data.migration.access import Access, Login, etcd_access
 from kvraft.cli.data.migration.connection import Connection, Rejected, Unanswered
 from kvraft.cli.data.migration.options import EtcdOptions
-from kvraft.core.limits import REVISION_LEAP, RequestLimits
+from kvraft.core.format.limits import REVISION_LEAP, RequestLimits
 from kvraft.etcd.permission_pb2 import Permission
 from kvraft_client import Client
 from kvraft_client.errors import UpgradePending

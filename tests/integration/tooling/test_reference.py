@@ -12,7 +12,7 @@ from typer.main import get_command
 
 from kvraft.cli.app import app
 from kvraft.config import parser
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
 from kvraft.frontends.http.metrics import METRICS
 from kvraft.problems import Code
 from kvraft_chaos.negatives.catalogue import NEGATIVES

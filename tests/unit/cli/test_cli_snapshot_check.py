@@ -11,7 +11,7 @@ import os
 import pytest
 from core_states import encoding, full
 
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.formats.etcd_snapshot import ADVICE, UNREADABLE, padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.api.native import access as handlers
-from kvraft.core.access_commands import token_digest
+from kvraft.core.format.access_commands import token_digest
 from kvraft.v1 import access_pb2
 from kvraft_client import (
     Applied,

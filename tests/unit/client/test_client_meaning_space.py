@@ -5,17 +5,17 @@ import pytest
 from fake_node import deny
 
 from kvraft.api.common.errors import failure_error, status_of
-from kvraft.core.commands import Put
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.commands import Put
+from kvraft.core.format.limits import RequestLimits
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.space import Admission
+from kvraft.replica.writes.space import SpaceGuard
 from kvraft.v1 import error_pb2
 from kvraft_client import NoSpace
 
 
 def hint(state_bytes, free_bytes):
     """What the store says about trying again, where it has no room."""
-    admission = Admission(RequestLimits(state_bytes=10), ReplicaLimits())
+    admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits())
     admission.free_disk_bytes = free_bytes
     denied = admission.check(Put(b"k", b"v"), type("State", (), {"state_bytes": state_bytes})())
     (detail,) = status_of(failure_error(denied), {}).details

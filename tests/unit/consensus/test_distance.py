@@ -7,7 +7,7 @@ from engines import ask, engine_of, status, tell, write
 
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Heartbeat
-from kvraft.window import MIN_SPACING_S
+from kvraft.scheduling.window import MIN_SPACING_S
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.world import World
 

@@ -9,7 +9,10 @@ import pytest
 from core_access import ADA, ALICE, BOB, access_log, by, on_prefix, with_users
 from core_states import apply, digest, encoding, loaded, upgraded
 
-from kvraft.core.access_commands import (
+from kvraft.core.access_snapshot import ACCESS_HEAD
+from kvraft.core.checks.rights import Rights, compile_grants, described
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import (
     ANONYMOUS,
     RECOVERY,
     AddToken,
@@ -28,8 +31,7 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.access_snapshot import ACCESS_HEAD
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     As,
     DeleteRange,
     Entry,
@@ -44,13 +46,11 @@ from kvraft.core.commands import (
     encode_entry,
     version_of,
 )
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import AccessResult, decode_result, encode_result
 from kvraft.core.frozen import Section, section
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult, decode_result, encode_result
-from kvraft.core.rights import Rights, compile_grants, described
-from kvraft.core.validation import validate
 
 READ, WRITE = Verb.READ, Verb.WRITE
 DIGEST = token_digest(b"token")
@@ -212,7 +212,7 @@ def test_a_rejected_change_changes_nothing(command, why):
     ],
 )
 def test_the_state_is_bounded(monkeypatch, bound, value, command):
-    monkeypatch.setattr(f"kvraft.core.access_changes.{bound}", value)
+    monkeypatch.setattr(f"kvraft.core.apply.access_changes.{bound}", value)
     refused, replaced = by(with_users(), ADA, command, SetRole("a"))
     assert (refused.reason, type(replaced)) == (Reason.ACCESS_LIMIT, AccessResult)
 

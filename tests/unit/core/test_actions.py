@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Action, ActionKind, Reason
-from kvraft.core.conditions import Clause, Operator, Target, evaluate
-from kvraft.core.json_value import JsonBudget
-from kvraft.core.limits import JSON_DEPTH
-from kvraft.core.results import Refused
-from kvraft.core.writes import Changed, apply_actions, apply_add
+from kvraft.core.apply.writes import Changed, apply_actions, apply_add
+from kvraft.core.format.commands import Action, ActionKind, Reason
+from kvraft.core.format.conditions import Clause, Operator, Target, evaluate
+from kvraft.core.format.json_value import JsonBudget
+from kvraft.core.format.limits import JSON_DEPTH
+from kvraft.core.format.results import Refused
 
 MAX, MIN = (1 << 63) - 1, -(1 << 63)
 VALUE_BYTES = 64

@@ -7,7 +7,8 @@ import pytest
 from core_access import ADA, ALICE, BOB, SHARED, by, on_prefix, with_users
 from core_states import MEMBERS, apply, digest, encoding, loaded
 
-from kvraft.core.access_commands import (
+from kvraft.core.apply.authorization import PROPOSED_BY_NODES, RULES
+from kvraft.core.format.access_commands import (
     ANONYMOUS,
     NODE,
     RECOVERY,
@@ -24,8 +25,7 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.authorization import PROPOSED_BY_NODES, RULES
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     ABSENT,
     Acquire,
     Action,
@@ -67,8 +67,8 @@ from kvraft.core.commands import (
     Update,
     Upgrade,
 )
-from kvraft.core.conditions import All, Clause, Not, Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.conditions import All, Clause, Not, Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -78,7 +78,7 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     Ending,
     KeyValue,
     LockRequestState,
@@ -88,7 +88,7 @@ from kvraft.core.results import (
     Resolved,
 )
 from kvraft.core.snapshot import restored
-from kvraft.replica.traits import EntryCosts
+from kvraft.replica.writes.traits import EntryCosts
 
 DENIED, UNKNOWN = Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED
 ADD = (Action(ActionKind.ADD, 1),)
@@ -560,7 +560,7 @@ def test_the_lease_of_a_ttl_needs_the_right_to_its_key():
 
 
 def test_the_work_of_checking_leases_is_bounded(monkeypatch):
-    monkeypatch.setattr("kvraft.core.authorization.AUTHORIZED_LEASE_KEYS", 1)
+    monkeypatch.setattr("kvraft.core.apply.authorization.AUTHORIZED_LEASE_KEYS", 1)
     machine = with_users()
     for lease in (7, 8):
         puts = (EtcdPut(b"s/%d/%d" % (lease, n), b"", lease) for n in range(2))

@@ -3,8 +3,8 @@
 import pytest
 from core_states import apply, bootstrapped
 
-from kvraft.core import deduplication, results
-from kvraft.core.commands import (
+from kvraft.core.format import results
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -18,9 +18,10 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import encode_result
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import encode_result
+from kvraft.core.tables import deduplication
 
 LIMITS = ApplyLimits()
 LARGE = b"v" * 1_000_000

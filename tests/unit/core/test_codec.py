@@ -5,7 +5,7 @@ from struct import pack
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     ENTRY_VERSION,
     Acquire,
     Action,
@@ -40,9 +40,9 @@ from kvraft.core.commands import (
     encode_entry,
     members_in,
 )
-from kvraft.core.conditions import Clause, Not, Operator, Target
-from kvraft.core.layouts import INT64, CodecError, UnknownCommandError, layout
-from kvraft.core.results import (
+from kvraft.core.format.conditions import Clause, Not, Operator, Target
+from kvraft.core.format.layouts import INT64, CodecError, UnknownCommandError, layout
+from kvraft.core.format.results import (
     AcquireResult,
     AttachResult,
     GetResult,
@@ -59,7 +59,7 @@ from kvraft.core.results import (
     decode_result,
     encode_result,
 )
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 
 ENTRY = KeyValue(b"k", b"v", 2, 3, 2, 0)
 CLAUSE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))

@@ -7,7 +7,7 @@ from typing import get_args
 
 import pytest
 
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     AddEtcdUser,
     AddLogin,
     AddToken,
@@ -31,7 +31,7 @@ from kvraft.core.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Action,
     ActionKind,
@@ -82,8 +82,8 @@ from kvraft.core.commands import (
     decode_command,
     encode_command,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -92,8 +92,8 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.limits import OF_ALL_VERSIONS, ApplyLimits
-from kvraft.core.results import (
+from kvraft.core.format.limits import OF_ALL_VERSIONS, ApplyLimits
+from kvraft.core.format.results import (
     AccessResult,
     AcquireResult,
     AttachResult,

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.conditions import (
+from kvraft.core.checks.validation import ConditionCheck
+from kvraft.core.format.conditions import (
     All,
     AnyOf,
     Clause,
@@ -15,9 +16,8 @@ from kvraft.core.conditions import (
     evaluate,
     keys_of,
 )
-from kvraft.core.json_value import JsonBudget
-from kvraft.core.limits import JSON_DEPTH, RequestLimits
-from kvraft.core.validation import ConditionCheck
+from kvraft.core.format.json_value import JsonBudget
+from kvraft.core.format.limits import JSON_DEPTH, RequestLimits
 
 JSON = b"""{"price": 7, "rate": 7.0, "name": "chair", "sold": true, "note": null,
  "tags": ["a", "b"], "a/b": {"m~n": -1}, "big": 9007199254740993}"""

@@ -5,11 +5,18 @@ from random import Random
 import pytest
 from core_states import apply, encoding, loaded, upgraded
 
-from kvraft.core import etcd_reads, history
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import Compact, Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.etcd_reads import RangeRead, steps
-from kvraft.core.history import HistoryPoint
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
+    Compact,
+    Compare,
+    EtcdDelete,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+)
+from kvraft.core.tables import etcd_reads, history
+from kvraft.core.tables.etcd_reads import RangeRead, steps
+from kvraft.core.tables.history import HistoryPoint
 
 KEYS = [bytes([letter]) for letter in b"abcdefghijkl"]
 
@@ -110,5 +117,5 @@ def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
     read = RangeRead(b"b", b"k", HistoryPoint(machine.revision))
     apply(machine, EtcdDelete(b"a", b"e"), EtcdPut(b"b", b""), EtcdPut(b"bb", b""))
-    monkeypatch.setattr("kvraft.core.keyspace.Keyspace.between", None)
+    monkeypatch.setattr("kvraft.core.tables.keyspace.Keyspace.between", None)
     assert (machine.read_range(read, 0), read.count) == ([], 9)

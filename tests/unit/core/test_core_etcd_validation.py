@@ -4,9 +4,10 @@ from functools import reduce
 
 import pytest
 
-from kvraft.core.commands import Fence, Reason, Request, decode_command, encode_command
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import Fence, Reason, Request, decode_command, encode_command
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -15,9 +16,8 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.layouts import INT64_MAX, CodecError
-from kvraft.core.limits import ETCD_TXN_DEPTH, RequestLimits
-from kvraft.core.validation import validate
+from kvraft.core.format.layouts import INT64_MAX, CodecError
+from kvraft.core.format.limits import ETCD_TXN_DEPTH, RequestLimits
 
 LIMITS = RequestLimits()
 LONGEST, LARGEST = b"k" * 2_048, bytes(3 << 19)

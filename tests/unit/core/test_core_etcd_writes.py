@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, digest, encoding, loaded, upgraded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Fence,
     GuardPrefix,
@@ -18,8 +18,8 @@ from kvraft.core.commands import (
     SetInvariant,
     version_of,
 )
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -28,10 +28,10 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
+from kvraft.core.format.layouts import I64, INT64_MAX, CodecError
+from kvraft.core.format.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
+from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
 from kvraft.core.frozen import HISTORY_WITH_FLOOR, Section, section
-from kvraft.core.layouts import I64, INT64_MAX, CodecError
-from kvraft.core.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
-from kvraft.core.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
 from kvraft.core.snapshot import restored
 from kvraft_chaos.simulation.past_reads import get_at
 

@@ -7,10 +7,11 @@ import pytest
 from core_locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, free, standings, with_lease
 from core_states import apply, bootstrapped, encoding, loaded
 
-from kvraft.core import lock_queues, locks
-from kvraft.core.commands import Reason
-from kvraft.core.locks import LockRequests
-from kvraft.core.results import LockRequestState, Refused
+from kvraft.core.apply import lock_queues
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import LockRequestState, Refused
+from kvraft.core.tables import locks
+from kvraft.core.tables.locks import LockRequests
 
 OWN_LEASE = {"ttl_ms": 60_000}
 

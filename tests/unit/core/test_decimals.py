@@ -8,9 +8,18 @@ import tracemalloc
 import pytest
 from core_states import apply, knowing, upgraded
 
-from kvraft.core.commands import Action, ActionKind, Put, Reason, Request, Txn, Update, Upgrade
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.results import Refused, Unmet
+from kvraft.core.format.commands import (
+    Action,
+    ActionKind,
+    Put,
+    Reason,
+    Request,
+    Txn,
+    Update,
+    Upgrade,
+)
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.results import Refused, Unmet
 
 TINY = "1e-" + "9" * 5_000
 ZEROS = "0" * 36
@@ -132,7 +141,7 @@ def test_the_default_context_at_import_has_no_effect():
     program = """
 from decimal import ROUND_UP, Decimal, DefaultContext as default, Inexact
 default.prec, default.rounding, default.Emax, default.traps[Inexact] = 1, ROUND_UP, 1, True
-from kvraft.core.decimals import rounded_sum
+from kvraft.core.format.decimals import rounded_sum
 print(rounded_sum(Decimal("1234.5"), Decimal("1e-50")))
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "1234.5\n"

@@ -3,8 +3,8 @@
 import pytest
 from core_states import apply, encoding, loaded, upgraded
 
-from kvraft.core.commands import SetDefaults
-from kvraft.core.limits import default_limits
+from kvraft.core.format.commands import SetDefaults
+from kvraft.core.format.limits import default_limits
 
 
 @pytest.mark.parametrize("version", [5, 6, 7])

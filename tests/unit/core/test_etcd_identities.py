@@ -4,8 +4,8 @@ import pytest
 from core_access import ADA, ALICE, by, on_prefix, with_users
 from core_states import encoding, loaded
 
-from kvraft.core.access import CommonName, role_for_etcd, role_of_etcd
-from kvraft.core.access_commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import (
     AddEtcdUser,
     AddUser,
     ChangeRole,
@@ -17,9 +17,9 @@ from kvraft.core.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.commands import As, Reason, Request, version_of
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import validate
+from kvraft.core.format.commands import As, Reason, Request, version_of
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.tables.access import CommonName, role_for_etcd, role_of_etcd
 
 APP = on_prefix(b"/app/", Verb.READ)
 

@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, bootstrapped, digest, encoding, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -24,8 +24,8 @@ from kvraft.core.commands import (
     decode_entry,
     encode_entry,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.results import (
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.results import (
     CasResult,
     LeaseResult,
     PutResult,

@@ -2,7 +2,7 @@
 
 import random
 
-from kvraft.core.expiry_queue import ExpiryQueue
+from kvraft.core.tables.expiry_queue import ExpiryQueue
 
 
 def test_leases_are_due_by_deadline_and_then_by_id() -> None:

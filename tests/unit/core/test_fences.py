@@ -4,7 +4,7 @@ import pytest
 from core_locks import EXCLUSIVE, SHARED, acquire, fence, free, with_lease
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -22,10 +22,10 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, Clause, Operator, Target
-from kvraft.core.guards import Guards
-from kvraft.core.history import Cause
-from kvraft.core.results import GuardResult, PutResult, Refused, Replayed, TxnResult, Unmet
+from kvraft.core.format.conditions import All, Clause, Operator, Target
+from kvraft.core.format.results import GuardResult, PutResult, Refused, Replayed, TxnResult, Unmet
+from kvraft.core.tables.guards import Guards
+from kvraft.core.tables.history import Cause
 
 
 @pytest.fixture

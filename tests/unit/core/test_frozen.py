@@ -7,7 +7,7 @@ from hashlib import blake2b
 import pytest
 from core_states import apply, asked, bootstrapped, encoding, full, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Delete,
     DeleteRange,
     KeyRequestId,
@@ -20,17 +20,17 @@ from kvraft.core.commands import (
     SessionRequestId,
     SetInvariant,
 )
+from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS
 from kvraft.core.frozen import EVENT, KEY
-from kvraft.core.keyspace import Table
-from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS
 from kvraft.core.snapshot import state_hash
+from kvraft.core.tables.keyspace import Table
 
 WHOLE = {"limit": 999, "max_bytes": 1 << 30}
 
 
 @pytest.fixture
 def _one_record_a_chunk(monkeypatch):
-    monkeypatch.setattr("kvraft.core.keyspace.TABLE_CHUNK_RECORDS", 1)
+    monkeypatch.setattr("kvraft.core.tables.keyspace.TABLE_CHUNK_RECORDS", 1)
 
 
 def filled():
@@ -67,7 +67,7 @@ def test_a_frozen_state_stays_constant_between_two_blocks(read_before):
 @pytest.mark.usefixtures("_one_record_a_chunk")
 @pytest.mark.parametrize("read_before", range(0, 27, 2))
 def test_identities_and_history_are_constant_too(read_before, monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_BYTES", 1)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_BYTES", 1)
     machine = full()
     machine.limits = replace(machine.limits, history_bytes=1, history_removals=3)
     whole = encoding(machine)

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.etcd_reads import PageRead
-from kvraft.core.history import EVENT_BYTES, Cause, Event, History, Revision
-from kvraft.core.keyspace import Keyspace
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import KeyValue, Page
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import KeyValue, Page
+from kvraft.core.tables.etcd_reads import PageRead
+from kvraft.core.tables.history import EVENT_BYTES, Cause, Event, History, Revision
+from kvraft.core.tables.keyspace import Keyspace
 
 LIMITS = ApplyLimits()
 KEYS = [b"a", b"aa", b"b", b"c", b"d"]
@@ -117,7 +117,7 @@ def accounted(revision, version=5):
 
 @pytest.fixture(autouse=True)
 def _small_chunks(monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 3)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 3)
 
 
 @given(st.lists(revisions, max_size=25), tight, st.sampled_from([5, 6]))
@@ -262,8 +262,8 @@ def test_events_share_the_records_of_the_store():
 
 @pytest.mark.parametrize("steps", [1, 60])
 def test_reads_in_parts_and_between_writes_are_the_same(steps, monkeypatch):
-    monkeypatch.setattr("kvraft.core.etcd_reads.RANGE_READ_EVENTS", steps)
-    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", steps)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS", steps)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.PAGE_READ_KEYS", steps)
     store = Store()
     for number in range(30):
         first, second = KEYS[number % 5], KEYS[number * 3 % 5]

@@ -3,9 +3,9 @@
 import pytest
 from core_states import apply, upgraded
 
-from kvraft.core.commands import Delete, Entry, Put, Txn
-from kvraft.core.etcd_commands import EtcdDelete
-from kvraft.core.etcd_reads import PageRead
+from kvraft.core.format.commands import Delete, Entry, Put, Txn
+from kvraft.core.format.etcd_commands import EtcdDelete
+from kvraft.core.tables.etcd_reads import PageRead
 
 KEYS = [b"%02d" % number for number in range(12)]
 RANGES = [(b"", b"z"), (b"03", b"10"), (b"05", b"06"), (b"x", b"z")]
@@ -14,9 +14,9 @@ RANGES = [(b"", b"z"), (b"03", b"10"), (b"05", b"06"), (b"x", b"z")]
 @pytest.fixture
 def machine(monkeypatch):
     """A history of many chunks, with small revisions and a large delete that spans chunks."""
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 4)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 4)
     for name in ("SEARCHED_EVENTS", "SCANNED_EVENTS", "LARGE_EVENTS"):
-        monkeypatch.setattr(f"kvraft.core.history_search.{name}", 6)
+        monkeypatch.setattr(f"kvraft.core.tables.history_search.{name}", 6)
     machine, puts = upgraded(6, touched_entries=12), tuple(Put(key, b"") for key in KEYS)
     apply(machine, *(Put(b"04/%d" % number, b"") for number in range(40)), EtcdDelete(b"0", b"1"))
     apply(machine, *puts[:6], Txn(None, puts, ()), *map(Delete, KEYS[4:9]))

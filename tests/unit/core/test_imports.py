@@ -1,5 +1,6 @@
 """The core runs with the standard library and sortedcontainers, and nothing else."""
 
+import pkgutil
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +18,7 @@ print(*sorted(name for name in outside if not name.startswith(("__", "_virtualen
 
 def test_the_core_imports_only_sortedcontainers():
     folder = Path(kvraft.core.__path__[0])
-    modules = [f"kvraft.core.{path.stem}" for path in folder.glob("[a-z]*.py")]
+    modules = [it.name for it in pkgutil.walk_packages(kvraft.core.__path__, "kvraft.core.")]
     assert len(modules) > 10
     # Isolated, without site: what an editable install's path hooks load is not the core's doing.
     paths = f"import sys; sys.path[:0] = {[str(folder.parents[1]), *sys.path]!r}\n"

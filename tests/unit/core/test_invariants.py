@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, bootstrapped, digest, encoding, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -18,7 +18,7 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     InvariantResult,

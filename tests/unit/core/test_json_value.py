@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.json_value import (
+from kvraft.core.format.json_value import (
     JsonBudget,
     Missing,
     Unreadable,

@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, asked, bootstrapped, encoding, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Fence,
     GuardPrefix,
@@ -17,7 +17,7 @@ from kvraft.core.commands import (
     encode_command,
     request_hash,
 )
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     GuardResult,
     Refused,
     ReleaseResult,

@@ -6,16 +6,16 @@ import pytest
 from core_access import ADA, ALICE, by, with_users
 from core_states import apply, upgraded
 
-from kvraft.core.access_commands import SetLeaseQuota, SetQuota
-from kvraft.core.commands import DeleteRange, Entry, LeaseGrant, Put, Reason, SetInvariant
-from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.history import Cause, HistoryPoint
-from kvraft.core.keyspace import Keyspace
-from kvraft.core.large_events import Deleted
-from kvraft.core.limits import LARGE_EVENTS, LARGE_STEP_KEYS
+from kvraft.core.apply.removal import EarlierKeys
+from kvraft.core.format.access_commands import SetLeaseQuota, SetQuota
+from kvraft.core.format.commands import DeleteRange, Entry, LeaseGrant, Put, Reason, SetInvariant
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
+from kvraft.core.format.limits import LARGE_EVENTS, LARGE_STEP_KEYS
+from kvraft.core.format.results import EtcdResult
 from kvraft.core.machine import Paused
-from kvraft.core.removal import EarlierKeys
-from kvraft.core.results import EtcdResult
+from kvraft.core.tables.history import Cause, HistoryPoint
+from kvraft.core.tables.keyspace import Keyspace
+from kvraft.core.tables.large_events import Deleted
 
 ALL = EtcdDelete(b"\0", b"\0")
 

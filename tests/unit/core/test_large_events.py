@@ -5,8 +5,8 @@ from itertools import combinations
 import pytest
 from core_states import apply, upgraded
 
-from kvraft.core.commands import Put
-from kvraft.core.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.format.commands import Put
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 
 
 def events_of(**limits):

@@ -4,7 +4,7 @@ import pytest
 from core_access import ADA, ALICE, ALL, BOB, SHARED, by, on_prefix, upgrade, with_users
 from core_states import apply, encoding, loaded
 
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddUser,
     ChangeRole,
@@ -12,7 +12,7 @@ from kvraft.core.access_commands import (
     Mode,
     SetLeaseQuota,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Delete,
     LeaseGrant,
@@ -23,9 +23,9 @@ from kvraft.core.commands import (
     Release,
     Txn,
 )
-from kvraft.core.etcd_commands import EtcdLeaseGrant
-from kvraft.core.limits import NAMED_LEASES
-from kvraft.core.results import AccessResult, LeaseResult, Refused
+from kvraft.core.format.etcd_commands import EtcdLeaseGrant
+from kvraft.core.format.limits import NAMED_LEASES
+from kvraft.core.format.results import AccessResult, LeaseResult, Refused
 
 TTL_MS, LEASE = 60_000, 9
 KINDS = {

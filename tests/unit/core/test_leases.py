@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, bootstrapped, encoding, loaded
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -19,14 +19,14 @@ from kvraft.core.commands import (
     SetInvariant,
     Update,
 )
-from kvraft.core.leases import Leases
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     LeaseDescription,
     LeaseResult,
     Refused,
     RevokeResult,
     UpdateResult,
 )
+from kvraft.core.tables.leases import Leases
 
 
 def lease_of(machine, key):

@@ -5,10 +5,23 @@ from core_locks import ATTACH_MS, LEASE, SHARED, acquire, changed, fence, free, 
 from core_locks import with_lease as with_long_lease
 from core_states import apply, bootstrapped, encoding, loaded
 
-from kvraft.core.commands import Attach, Confirm, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Put
-from kvraft.core.history import Cause
-from kvraft.core.limits import REVISION_LEAP
-from kvraft.core.results import AttachResult, Ending, LockRequestState, ReleaseResult, RevokeResult
+from kvraft.core.format.commands import (
+    Attach,
+    Confirm,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    Put,
+)
+from kvraft.core.format.limits import REVISION_LEAP
+from kvraft.core.format.results import (
+    AttachResult,
+    Ending,
+    LockRequestState,
+    ReleaseResult,
+    RevokeResult,
+)
+from kvraft.core.tables.history import Cause
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import pytest
 from core_locks import LEASE, acquire, free, standings, with_lease
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import Confirm, Fence, LeaseGrant, LeaseRevoke, Put, Release
-from kvraft.core.results import ReleaseResult
+from kvraft.core.format.commands import Confirm, Fence, LeaseGrant, LeaseRevoke, Put, Release
+from kvraft.core.format.results import ReleaseResult
 
 
 @pytest.fixture

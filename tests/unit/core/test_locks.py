@@ -15,7 +15,7 @@ from core_locks import (
 )
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Confirm,
     Fence,
     KeyRequestId,
@@ -25,7 +25,7 @@ from kvraft.core.commands import (
     Release,
     Request,
 )
-from kvraft.core.results import (
+from kvraft.core.format.results import (
     AcquireResult,
     Ending,
     LockDescription,

@@ -3,7 +3,7 @@
 import pytest
 from core_states import MEMBERS, apply, bootstrapped
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Bootstrap,
     CompareAndSet,
     Delete,
@@ -20,9 +20,8 @@ from kvraft.core.commands import (
     Reason,
     SessionOpen,
 )
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     KeyValue,
@@ -31,6 +30,7 @@ from kvraft.core.results import (
     PutResult,
     Refused,
 )
+from kvraft.core.machine import StateMachine
 
 ABSENT = Expect(absent=True)
 

@@ -2,7 +2,7 @@
 
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     CompareAndSet,
@@ -19,9 +19,9 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.history import Cause, Event
-from kvraft.core.results import Refused
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.results import Refused
+from kvraft.core.tables.history import Cause, Event
 from kvraft_chaos.simulation.past_reads import get_at, page_at
 
 WHOLE = {"limit": 9, "max_bytes": 999}

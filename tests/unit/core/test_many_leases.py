@@ -6,9 +6,10 @@ import pytest
 from core_access import ADA, ALICE, BOB, SETUP
 from core_states import apply, upgraded
 
-from kvraft.core import authorization
-from kvraft.core.access_commands import Mode, SetAccess
-from kvraft.core.commands import (
+from kvraft.core.apply import authorization
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import (
     Acquire,
     As,
     LeaseGrant,
@@ -19,9 +20,8 @@ from kvraft.core.commands import (
     SetLimits,
     version_of,
 )
-from kvraft.core.limits import LEASES_MAX, RENEWED_LEASES, RequestLimits
-from kvraft.core.results import SKIPPED, LimitsResult, RenewalResult
-from kvraft.core.validation import validate
+from kvraft.core.format.limits import LEASES_MAX, RENEWED_LEASES, RequestLimits
+from kvraft.core.format.results import SKIPPED, LimitsResult, RenewalResult
 
 
 def remaining(machine):

@@ -3,12 +3,12 @@
 import pytest
 from core_states import MEMBERS, apply, bootstrapped, digest, encoding, loaded
 
-from kvraft.core.commands import EMPTY_SLOT, Configure, Member, Peer, Reason, version_of
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import RequestLimits
-from kvraft.core.members import successor, with_learners, without
+from kvraft.core.checks.members import successor, with_learners, without
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Reason, version_of
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import RequestLimits
 from kvraft.core.snapshot import restored
-from kvraft.core.validation import validate
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 LEARNER = Peer("n0", "h:0", is_learner=True)

@@ -6,21 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import KeyRequestId, Reason, SessionRequestId
-from kvraft.core.deduplication import (
-    ABANDONED,
-    KEY_BYTES_MAX,
-    OUTCOME_BYTES,
-    Deduplication,
-    Outcomes,
-    StoredOutcome,
-    pack_outcome,
-    unpack_outcome,
-)
-from kvraft.core.keyspace import Table
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import (
+from kvraft.core.format.commands import KeyRequestId, Reason, SessionRequestId
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
     DeleteResult,
     KeyValue,
     PutResult,
@@ -31,6 +20,17 @@ from kvraft.core.results import (
     UpdateResult,
     encode_result,
 )
+from kvraft.core.tables.deduplication import (
+    ABANDONED,
+    KEY_BYTES_MAX,
+    OUTCOME_BYTES,
+    Deduplication,
+    Outcomes,
+    StoredOutcome,
+    pack_outcome,
+    unpack_outcome,
+)
+from kvraft.core.tables.keyspace import Table
 
 LIMITS = ApplyLimits(key_retention_ms=1_000, expiries_per_entry=2, outcome_reply_bytes=64)
 HASH, OTHER = b"h" * 16, b"o" * 16

@@ -5,10 +5,18 @@ from random import Random
 import pytest
 from core_states import apply, digest, encoding, loaded, upgraded
 
-from kvraft.core.access_commands import SetQuota
-from kvraft.core.commands import Delete, DeleteRange, LeaseGrant, LeaseRevoke, Put, Reason, Txn
-from kvraft.core.etcd_commands import EtcdDelete, EtcdPut
-from kvraft.core.results import Refused
+from kvraft.core.format.access_commands import SetQuota
+from kvraft.core.format.commands import (
+    Delete,
+    DeleteRange,
+    LeaseGrant,
+    LeaseRevoke,
+    Put,
+    Reason,
+    Txn,
+)
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut
+from kvraft.core.format.results import Refused
 from kvraft.core.snapshot import restored
 
 
@@ -45,7 +53,7 @@ def test_the_error_does_not_depend_on_the_use():
 
 
 def test_quotas_are_bounded(monkeypatch):
-    monkeypatch.setattr("kvraft.core.quotas.QUOTAS", 2)
+    monkeypatch.setattr("kvraft.core.tables.quotas.QUOTAS", 2)
     quotas = (SetQuota(prefix, 1) for prefix in (b"a", b"bb", b"b", b"c", b"a"))
     results = apply(upgraded(5, prefix_lengths=1), *quotas)
     reasons = [getattr(each, "reason", None) for each in results]
@@ -53,7 +61,7 @@ def test_quotas_are_bounded(monkeypatch):
 
 
 def test_many_keys_are_measured_over_several_entries(monkeypatch):
-    monkeypatch.setattr("kvraft.core.quotas.QUOTA_COUNTED_KEYS", 4)
+    monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 4)
     machine = upgraded(5)
     apply(machine, *(Put(b"%d" % n, b"v") for n in range(10)), SetQuota(b"", 99))
     seen = [machine.quotas()[0].used_bytes]
@@ -65,7 +73,7 @@ def test_many_keys_are_measured_over_several_entries(monkeypatch):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkeypatch, seed):
-    monkeypatch.setattr("kvraft.core.quotas.QUOTA_COUNTED_KEYS", 1)
+    monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 1)
     random, machine = Random(seed), upgraded(5)
 
     def name(least=1):

@@ -3,11 +3,19 @@
 import pytest
 from core_states import MEMBERS, digest, encoding, knowing, loaded
 
-from kvraft.core.commands import Bootstrap, Entry, Put, RaiseRevision, Reason, Upgrade, version_of
-from kvraft.core.limits import RAISED_REVISION_MAX, ApplyLimits, RequestLimits
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import (
+    Bootstrap,
+    Entry,
+    Put,
+    RaiseRevision,
+    Reason,
+    Upgrade,
+    version_of,
+)
+from kvraft.core.format.limits import RAISED_REVISION_MAX, ApplyLimits, RequestLimits
+from kvraft.core.format.results import RevisionResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import RevisionResult
-from kvraft.core.validation import validate
 from kvraft_chaos.simulation.past_reads import get_at
 
 HIGH = 1 << 40

@@ -5,19 +5,7 @@ from dataclasses import replace
 import pytest
 from core_states import apply, bootstrapped, digest, encoding, loaded
 
-from kvraft.core.commands import (
-    EXTENDED_CONFIGURATION,
-    Configure,
-    Peer,
-    Reason,
-    Removal,
-    Replacement,
-    decode_command,
-    encode_command,
-    version_of,
-)
-from kvraft.core.layouts import U32, CodecError
-from kvraft.core.members import (
+from kvraft.core.checks.members import (
     REMOVALS_KEPT,
     admitted,
     by_name,
@@ -28,7 +16,19 @@ from kvraft.core.members import (
     with_learners,
     without,
 )
-from kvraft.core.versions import records_replacements
+from kvraft.core.format.commands import (
+    EXTENDED_CONFIGURATION,
+    Configure,
+    Peer,
+    Reason,
+    Removal,
+    Replacement,
+    decode_command,
+    encode_command,
+    version_of,
+)
+from kvraft.core.format.layouts import U32, CodecError
+from kvraft.core.format.versions import records_replacements
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 STARTED = replacing(THREE, "n3", "n4", "h:4")

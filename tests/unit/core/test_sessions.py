@@ -6,10 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Reason, SessionRequestId
-from kvraft.core.deduplication import Deduplication, Sessions, sequence_number, split_sequence
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import DeleteResult, Refused, Replayed, Resolved, SessionResult
+from kvraft.core.format.commands import Reason, SessionRequestId
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import DeleteResult, Refused, Replayed, Resolved, SessionResult
+from kvraft.core.tables.deduplication import (
+    Deduplication,
+    Sessions,
+    sequence_number,
+    split_sequence,
+)
 
 LIMITS = ApplyLimits(sessions=3, session_window=4, session_idle_ms=1_000, expiries_per_entry=2)
 HASH = b"h" * 16

@@ -2,8 +2,8 @@
 
 from core_states import apply, bootstrapped
 
-from kvraft.core.commands import Action, ActionKind, Reason, SetInvariant, Txn, Update
-from kvraft.core.results import CasResult, KeyValue, Unmet, encode_result, truncate
+from kvraft.core.format.commands import Action, ActionKind, Reason, SetInvariant, Txn, Update
+from kvraft.core.format.results import CasResult, KeyValue, Unmet, encode_result, truncate
 
 
 def test_invariants_have_a_limited_number_of_prefix_lengths():

@@ -31,8 +31,8 @@ from core_states import (
     with_locks,
 )
 
-from kvraft.core.access_commands import RECOVERY, AddUser, SetQuota
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import RECOVERY, AddUser, SetQuota
+from kvraft.core.format.commands import (
     Bootstrap,
     GuardPrefix,
     KeyRequestId,
@@ -46,16 +46,16 @@ from kvraft.core.commands import (
     SessionRequestId,
     SetInvariant,
 )
-from kvraft.core.deduplication import ABANDONED, sequence_number
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import REVISION_LEAP, ApplyLimits
+from kvraft.core.format.results import DeleteResult, KeyValue, Refused, Replayed, Resolved
 from kvraft.core.frozen import MAGIC, SECTION_HEADER, Section
-from kvraft.core.history import Cause, Event, Revision
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import REVISION_LEAP, ApplyLimits
-from kvraft.core.logins import Login
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import DeleteResult, KeyValue, Refused, Replayed, Resolved
 from kvraft.core.snapshot import restored, revision_of
-from kvraft.core.state import State
+from kvraft.core.tables.deduplication import ABANDONED, sequence_number
+from kvraft.core.tables.history import Cause, Event, Revision
+from kvraft.core.tables.logins import Login
+from kvraft.core.tables.state import State
 from kvraft_chaos.simulation.past_reads import get_at
 
 FIRST = SetInvariant(b"a", False, minimum=-5, maximum=5)

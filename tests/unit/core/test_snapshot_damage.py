@@ -23,12 +23,18 @@ from core_sections import (
 )
 from core_states import apply, asked, bootstrapped, encoding, full, loaded
 
-from kvraft.core.commands import KeyRequestId, Put, SessionOpen, SessionRequestId, SetInvariant
+from kvraft.core.format.commands import (
+    KeyRequestId,
+    Put,
+    SessionOpen,
+    SessionRequestId,
+    SetInvariant,
+)
+from kvraft.core.format.layouts import CodecError
 from kvraft.core.frozen import BEFORE, EVENT, KEY, MAGIC, Section
-from kvraft.core.history import History
-from kvraft.core.keyspace import Keyspace, Table
-from kvraft.core.layouts import CodecError
 from kvraft.core.snapshot import StateLoader
+from kvraft.core.tables.history import History
+from kvraft.core.tables.keyspace import Keyspace, Table
 
 
 @pytest.mark.parametrize(

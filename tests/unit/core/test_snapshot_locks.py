@@ -9,11 +9,11 @@ from core_sections import counters, ended, guards, key, keys, leases, place, pla
 from core_states import apply, bootstrapped, digest, encoding, loaded, with_locks
 
 from kvraft.core import frozen
-from kvraft.core.commands import Acquire, Fence, GuardPrefix, LockMode, Release
+from kvraft.core.format.commands import Acquire, Fence, GuardPrefix, LockMode, Release
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.limits import REVISION_LEAP
+from kvraft.core.format.results import AcquireResult, Ending, LockRequestState
 from kvraft.core.frozen import Section
-from kvraft.core.layouts import CodecError
-from kvraft.core.limits import REVISION_LEAP
-from kvraft.core.results import AcquireResult, Ending, LockRequestState
 from kvraft.core.snapshot import restored
 
 SHARED, COUNTED = int(LockMode.SHARED), int(LockMode.COUNTED)

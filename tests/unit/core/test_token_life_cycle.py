@@ -8,7 +8,8 @@ import pytest
 from core_access import ADA, ALICE, BOB, by, life_cycle_log, upgrade, with_users
 from core_states import MEMBERS, apply, asked, encoding, loaded, upgraded
 
-from kvraft.core.access_commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddLogin,
     AddToken,
@@ -22,20 +23,19 @@ from kvraft.core.access_commands import (
     RevokeToken,
     token_digest,
 )
-from kvraft.core.commands import As, Bootstrap, Entry, KeyRequestId, Reason, decode_entry
-from kvraft.core.frozen import Section, section
-from kvraft.core.layouts import U32, CodecError, sized
-from kvraft.core.limits import (
+from kvraft.core.format.commands import As, Bootstrap, Entry, KeyRequestId, Reason, decode_entry
+from kvraft.core.format.layouts import U32, CodecError, sized
+from kvraft.core.format.limits import (
     CREDENTIALS_PER_USER,
     EXPIRED_TOKEN_MS,
     LOGINS_PER_USER,
     REMOVED_TOKENS_PER_ENTRY,
     RequestLimits,
 )
+from kvraft.core.format.results import AccessResult, TokenResult
+from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AccessResult, TokenResult
 from kvraft.core.snapshot import restored
-from kvraft.core.validation import validate
 
 NOW, HOUR_MS = 1_800_000_000_000, 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -218,8 +218,8 @@ def test_endless_logins_end_only_the_oldest_of_the_same_user(machine):
 
 
 def test_in_a_full_table_each_user_keeps_its_reserve(machine, monkeypatch):
-    monkeypatch.setattr("kvraft.core.logins.LOGINS", 5)
-    monkeypatch.setattr("kvraft.core.logins.RESERVED_LOGINS", 2)
+    monkeypatch.setattr("kvraft.core.tables.logins.LOGINS", 5)
+    monkeypatch.setattr("kvraft.core.tables.logins.RESERVED_LOGINS", 2)
     for user, names in ("alice", "abcdef"), ("bob", "xyz"):
         by(machine, with_password(machine, user), *map(AddLogin, map(secret, names)))
     assert "".join(logins(machine, "abcdefxyz")) == "bcdefyz"

@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, bootstrapped, digest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Delete,
@@ -20,9 +20,8 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, Clause, Operator, Target
-from kvraft.core.history import Cause, Event
-from kvraft.core.results import (
+from kvraft.core.format.conditions import All, Clause, Operator, Target
+from kvraft.core.format.results import (
     DeleteResult,
     GetResult,
     KeyValue,
@@ -33,6 +32,7 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
+from kvraft.core.tables.history import Cause, Event
 
 LEASE = 5
 

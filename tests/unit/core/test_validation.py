@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import (
     Bootstrap,
     CompareAndSet,
     Delete,
@@ -25,9 +26,8 @@ from kvraft.core.commands import (
     decode_command,
     encode_command,
 )
-from kvraft.core.limits import ApplyLimits, RequestLimits
-from kvraft.core.validation import validate
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 
 LIMITS = RequestLimits(key_bytes=4, value_bytes=8, request_bytes=14, lease_id_max=99)
 INT64_MAX = (1 << 63) - 1

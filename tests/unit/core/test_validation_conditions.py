@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import (
     Delete,
     LeaseGrant,
     LeaseRevoke,
@@ -12,9 +13,8 @@ from kvraft.core.commands import (
     SetInvariant,
     Txn,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import validate
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.limits import RequestLimits
 
 LIMITS = RequestLimits(key_bytes=4, value_bytes=8, request_bytes=400, pointer_bytes=8)
 INT64_MAX = (1 << 63) - 1

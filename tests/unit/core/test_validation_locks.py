@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import (
     Acquire,
     Attach,
     Confirm,
@@ -19,9 +20,8 @@ from kvraft.core.commands import (
     Request,
     Txn,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import validate
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import RequestLimits
 
 LIMITS = RequestLimits()
 BIG = 1 << 63

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Delete,
@@ -25,9 +26,8 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import RequestLimits
-from kvraft.core.validation import validate
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import RequestLimits
 
 LIMITS = RequestLimits(
     key_bytes=4,

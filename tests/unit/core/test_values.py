@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.core.commands import Delete, Put, Request, SessionRequestId
+from kvraft.core.format.commands import Delete, Put, Request, SessionRequestId
 
 
 def test_they_are_equal_and_hashed_by_their_fields():

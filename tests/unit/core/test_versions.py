@@ -15,8 +15,8 @@ from core_states import (
     with_locks,
 )
 
-from kvraft.core import commands
-from kvraft.core.commands import (
+from kvraft.core.format import commands
+from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Acquire,
     Action,
@@ -41,12 +41,18 @@ from kvraft.core.commands import (
     encode_entry,
     version_of,
 )
-from kvraft.core.layouts import UnknownCommandError
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.layouts import UnknownCommandError
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
+    LimitsResult,
+    LockRequestState,
+    NameResult,
+    Refused,
+    UpgradeResult,
+)
+from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION, RELEASES, known_version
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LimitsResult, LockRequestState, NameResult, Refused, UpgradeResult
 from kvraft.core.snapshot import restored
-from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, RELEASES, known_version
 
 
 def test_every_version_has_a_release():

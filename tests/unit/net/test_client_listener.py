@@ -17,7 +17,7 @@ from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually, use_own_time
 
 pytestmark = pytest.mark.asyncio

@@ -9,7 +9,7 @@ import pytest
 from kvraft.consensus.transport.framing import Outbox
 from kvraft.node.driver import Driver
 from kvraft.node.event_loop import ends_the_node
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 
 
 def driver_on(loop):

@@ -30,14 +30,14 @@ def raised_in(module: str, error: BaseException) -> BaseException:
 @pytest.mark.parametrize(
     ("module", "error", "ends"),
     [
-        ("kvraft.replica.batcher", ValueError("x"), True),
+        ("kvraft.replica.writes.batcher", ValueError("x"), True),
         ("kvraft.node.driver", AssertionError("x"), True),
         ("kvraft.storage.writer", KeyError("x"), True),
         ("kvraft.consensus.transport.tcp", ConnectionResetError("x"), False),
         ("kvraft.api.native.pipeline", ValueError("x"), False),
         ("kvraft.node.driverless", ValueError("x"), False),
         ("grpc.aio._server", RuntimeError("x"), False),
-        ("kvraft.replica.batcher", SystemExit(1), False),
+        ("kvraft.replica.writes.batcher", SystemExit(1), False),
     ],
 )
 def test_only_errors_of_vital_tasks_end_the_node(module, error, ends):

@@ -15,7 +15,7 @@ from kvraft.consensus.interface import (
     Role,
     ServingFloor,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Attach,
     Bootstrap,
     Confirm,
@@ -24,7 +24,7 @@ from kvraft.core.commands import (
     decode_entry,
     encode_entry,
 )
-from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.replica import Replica
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.core.commands import Delete, Get, Put, Txn
-from kvraft.replica.forwarding import Forward, decode, encode
+from kvraft.core.format.commands import Delete, Get, Put, Txn
+from kvraft.replica.writes.forwarding import Forward, decode, encode
 
 LARGE = Txn(None, (Get(b"k"),))
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from lock_hub_harness import acquire
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Confirm,
     LeaseGrant,

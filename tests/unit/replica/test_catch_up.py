@@ -3,11 +3,11 @@
 import pytest
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.problems import Code
-from kvraft.replica.catch_up import LOG_BYTES, log_room
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
+from kvraft.replica.writes.catch_up import LOG_BYTES, log_room
 
 MIB = 1 << 20
 PUT = Put(b"k", b"v" * 10_000)

@@ -4,8 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.access_commands import RECOVERY, AddToken, AddUser, Mode, SetAccess, token_digest
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import (
+    RECOVERY,
+    AddToken,
+    AddUser,
+    Mode,
+    SetAccess,
+    token_digest,
+)
+from kvraft.core.format.commands import (
     As,
     Configure,
     Entry,
@@ -16,10 +23,10 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.credentials import Credential, Permit
-from kvraft.replica.forwarding import Enforcing, decode, encode
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.replica.access.credentials import Credential, Permit
+from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.writes.forwarding import Enforcing, decode, encode
 
 
 def apply(rig, *commands):

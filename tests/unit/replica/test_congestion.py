@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Attach,
     Confirm,
     Delete,
@@ -22,11 +22,11 @@ from kvraft.core.commands import (
     SessionClose,
     SessionOpen,
 )
-from kvraft.core.results import Refused
-from kvraft.replica.batcher import Congestion
-from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
+from kvraft.core.format.results import Refused
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.writes.batcher import Congestion
+from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
 
 LIMITS = ReplicaLimits(batch_commands=64, queue_burst=512, command_ms=0.8)
 """A quarter of everything: it takes a quarter of the time."""

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     CompareAndSet,
     Confirm,
@@ -19,10 +19,10 @@ from kvraft.core.commands import (
     Request,
     Txn,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Operator, Target
+from kvraft.core.format.conditions import All, AnyOf, Clause, Operator, Target
+from kvraft.core.format.results import AcquireResult
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AcquireResult
-from kvraft.replica.contention import BOUNDS_MS, Contention, Histogram, KeyRow, SpaceSaving
+from kvraft.replica.stats.contention import BOUNDS_MS, Contention, Histogram, KeyRow, SpaceSaving
 
 ABSENT = Expect(absent=True)
 

@@ -5,7 +5,7 @@ from typing import get_args
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Action,
     ActionKind,
@@ -36,12 +36,12 @@ from kvraft.core.commands import (
     Update,
     encode_command,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft.core.etcd_commands import EtcdOperation
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.etcd_commands import EtcdOperation
 from kvraft.core.machine import StateMachine
-from kvraft.replica.batcher import OVERHEAD_BYTES
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.traits import TRAITS, EntryCosts, takes_space
+from kvraft.replica.writes.batcher import OVERHEAD_BYTES
+from kvraft.replica.writes.traits import TRAITS, EntryCosts, takes_space
 
 KIB = 1 << 10
 WIDE = 256

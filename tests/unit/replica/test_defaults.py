@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.commands import Entry, Limit, Put, Reason, SetLimits, Upgrade
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import Entry, Limit, Put, Reason, SetLimits, Upgrade
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
-from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.defaults import default_history_bytes
+from kvraft.replica.cluster.defaults import default_history_bytes
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 
 MIB = 1 << 20
@@ -59,7 +59,9 @@ def test_the_default_gives_way_to_the_keys_and_returns_with_a_margin(rig, monkey
     rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], memory_limit=4_096 * MIB)
     assert set_limit(rig, "state_bytes", 8_192).history_bytes == 256 * MIB
     for contents, history in (3_100, 128), (3_600, 32), (3_200, 32), (0, 256):
-        monkeypatch.setattr("kvraft.replica.space.contents_bytes", lambda _, n=contents: n * MIB)
+        monkeypatch.setattr(
+            "kvraft.replica.writes.space.contents_bytes", lambda _, n=contents: n * MIB
+        )
         assert settle(rig).history_bytes == history * MIB
         assert rig.submit(Put(b"k", b"v")) == []
 

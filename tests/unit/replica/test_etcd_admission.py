@@ -4,9 +4,9 @@ import pytest
 from core_states import apply, knowing, upgraded
 
 from kvraft.consensus.interface import Role
-from kvraft.core.commands import KeyRequestId, Outcome, Put, Reason, Request, Txn, Upgrade
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import KeyRequestId, Outcome, Put, Reason, Request, Txn, Upgrade
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -15,9 +15,9 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.replica.catch_up import is_slowed
-from kvraft.replica.contention import Contention
-from kvraft.replica.traits import EntryCosts, takes_space
+from kvraft.replica.stats.contention import Contention
+from kvraft.replica.writes.catch_up import is_slowed
+from kvraft.replica.writes.traits import EntryCosts, takes_space
 
 MIB = 1 << 20
 PUT, READ = EtcdPut(b"k", b"v"), EtcdRange(b"k")

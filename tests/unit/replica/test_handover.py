@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.replica.forwarding import HasRoom, encode
+from kvraft.replica.writes.forwarding import HasRoom, encode
 
 LEAST = 256 << 20
 

@@ -6,8 +6,8 @@ import pytest
 from core_access import ADA, ALICE, BOB, SETUP
 from core_states import knowing
 
-from kvraft.core.access_commands import Mode, SetAccess
-from kvraft.core.commands import (
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import (
     As,
     Attach,
     DeleteRange,
@@ -22,12 +22,12 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.limits import RENEWED_LEASES
-from kvraft.core.results import LeaseResult, RenewalResult
-from kvraft.replica.forwarding import ForwardReply, decode, encode
-from kvraft.replica.leadership import PAUSE_SHARE, ClusterClock
+from kvraft.core.format.limits import RENEWED_LEASES
+from kvraft.core.format.results import LeaseResult, RenewalResult
+from kvraft.replica.cluster.leadership import PAUSE_SHARE, ClusterClock
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
+from kvraft.replica.writes.forwarding import ForwardReply, decode, encode
 
 TTL_MS = 2_000
 GATHER_S = ReplicaLimits().gather_ms / 1000 + 0.001

@@ -7,10 +7,10 @@ from core_states import digest, loaded, upgraded
 from watch_hub_harness import ALL, WatchHubHarness, delete, drain, keys
 
 from kvraft.consensus.interface import Applying
-from kvraft.core.commands import Entry, Put, Reason, encode_entry
-from kvraft.core.etcd_commands import EtcdDelete
+from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
+from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.watches import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
+from kvraft.replica.streams.watches import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
 
 KEYS = [b"k%02d" % number for number in range(20)]
 DELETE = EtcdDelete(b"k", b"l")
@@ -177,9 +177,9 @@ def test_repeated_large_commands_restart_a_snapshot_only_once(node):
 
 
 def test_a_cached_page_counts_the_events_of_a_large_revision(monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 4)
-    monkeypatch.setattr("kvraft.core.history.HISTORY_EXTEND_EVENTS", 4)
-    monkeypatch.setattr("kvraft.core.history_search.LARGE_EVENTS", 4)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 4)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_EXTEND_EVENTS", 4)
+    monkeypatch.setattr("kvraft.core.tables.history_search.LARGE_EVENTS", 4)
     harness = WatchHubHarness(ReplicaLimits(watch_message_bytes=1_000, watch_total_bytes=20_000))
     for _ in range(3):
         harness.write(*map(delete, KEYS))

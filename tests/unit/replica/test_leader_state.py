@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kvraft.consensus.interface import Role
-from kvraft.core.commands import Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
+from kvraft.core.format.versions import NEWEST_VERSION
 
 
 def disks_proposed(rig) -> list[Member]:

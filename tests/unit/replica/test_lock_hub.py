@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from lock_hub_harness import LOST, REFUSED, SMALL, LockHubHarness, acquire, shown
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Attach,
     Confirm,
     LeaseKeepAlive,
@@ -14,12 +14,12 @@ from kvraft.core.commands import (
     Reason,
     Release,
 )
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import Ending, Refused
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Ending, Refused
-from kvraft.replica import locks
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.streams import locks
 
 GRANTED = ("granted", [(b"l", 1)])
 

@@ -2,7 +2,7 @@
 
 from lock_hub_harness import SMALL, LockHubHarness, acquire
 
-from kvraft.core.commands import Release
+from kvraft.core.format.commands import Release
 
 
 def due(harness: LockHubHarness, count: int) -> list:

@@ -3,11 +3,19 @@
 from lock_hub_harness import acquire, shown
 from unit.replica.test_watch_wiring import load
 
-from kvraft.core.commands import Attach, Confirm, Entry, Outcome, Reason, Release, encode_entry
-from kvraft.core.results import AcquireResult, LockRequestState
-from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
-from kvraft.replica.locks import Waiter
+from kvraft.core.format.commands import (
+    Attach,
+    Confirm,
+    Entry,
+    Outcome,
+    Reason,
+    Release,
+    encode_entry,
+)
+from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.streams.locks import Waiter
+from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
 
 
 def opened(rig, command) -> Waiter:

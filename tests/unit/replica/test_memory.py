@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Delete,
     LeaseGrant,
@@ -16,10 +16,10 @@ from kvraft.core.commands import (
     Reason,
     SetLimits,
 )
-from kvraft.core.limits import Amounts, ApplyLimits
-from kvraft.replica import space
+from kvraft.core.format.limits import Amounts, ApplyLimits
 from kvraft.replica.limits import LOG_TAIL_BYTES, ReplicaLimits, limits_within, log_tail_bytes
-from kvraft.replica.space import history_bytes
+from kvraft.replica.writes import space
+from kvraft.replica.writes.space import history_bytes
 
 MIB = 1 << 20
 HISTORY = ApplyLimits().history_bytes

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import NameCluster
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.commands import NameCluster
+from kvraft.core.format.versions import NEWEST_VERSION
 
 DISKS = {"n1": 1, "n2": 2, "n3": 3}
 

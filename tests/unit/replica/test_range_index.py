@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from kvraft.replica.range_index import RangeIndex
+from kvraft.replica.streams.range_index import RangeIndex
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_lookup_finds_exactly_the_ranges_that_contain_the_key(seed, monkeypatch) -> None:
-    monkeypatch.setattr("kvraft.replica.range_index.NODE_ENTRIES", 3)
+    monkeypatch.setattr("kvraft.replica.streams.range_index.NODE_ENTRIES", 3)
     chance, index, ranges = random.Random(seed), RangeIndex(), []
 
     def some_key() -> bytes:

@@ -6,11 +6,11 @@ import random
 import pytest
 
 from kvraft.consensus.interface import Failure, Role
-from kvraft.core.commands import LeaseGrant, Outcome, Put, Reason
-from kvraft.core.results import DeleteResult, PutResult
-from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
+from kvraft.core.format.commands import LeaseGrant, Outcome, Put, Reason
+from kvraft.core.format.results import DeleteResult, PutResult
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import BUCKETS_PER_S, Answer, Caller, Deadlines
+from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
 
 # -- deadlines
 

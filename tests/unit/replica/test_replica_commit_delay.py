@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, Outcome, Put
-from kvraft.replica.commit_delay import IDLE_S, MAX_TARGET
+from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive, Outcome, Put
 from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.writes.commit_delay import IDLE_S, MAX_TARGET
 
 LIMITS = ReplicaLimits()
 DELAY_S = LIMITS.commit_delay_ms / 1000

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Get,
@@ -21,9 +21,9 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.layouts import CodecError
-from kvraft.core.results import (
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.results import (
     CasResult,
     DeleteResult,
     GetResult,
@@ -37,7 +37,9 @@ from kvraft.core.results import (
     UpdateResult,
 )
 from kvraft.problems import Code
-from kvraft.replica.forwarding import (
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.writes.forwarding import (
     Forward,
     ForwardReply,
     HashReport,
@@ -46,8 +48,6 @@ from kvraft.replica.forwarding import (
     decode,
     encode,
 )
-from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, RequestFailure
 
 ABOVE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))
 MESSAGES = (

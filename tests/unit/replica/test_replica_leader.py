@@ -1,7 +1,7 @@
 """A leader's side: batches, certainty, time, space."""
 
 from kvraft.consensus.interface import Failure, NotHandedOver
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Attach,
     CompareAndSet,
     Delete,
@@ -16,11 +16,11 @@ from kvraft.core.commands import (
     Request,
     decode_entry,
 )
-from kvraft.core.limits import RequestLimits
-from kvraft.core.results import CasResult, PutResult, Refused, Replayed
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.results import CasResult, PutResult, Refused, Replayed
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.space import Admission
+from kvraft.replica.writes.space import SpaceGuard
 
 
 def test_commands_of_one_turn_share_one_entry(rig):
@@ -285,7 +285,7 @@ def test_the_leader_ticks_until_a_lease_has_ended(rig):
 
 
 def test_without_space_writes_are_refused_and_deletes_pass():
-    admission = Admission(RequestLimits(state_bytes=10), ReplicaLimits())
+    admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits())
     machine = type("Full", (), {"state_bytes": 10})()
 
     for command in (Put(b"k", b"v"), CompareAndSet(b"k", b"v", Expect()), LeaseGrant(1000)):

@@ -1,11 +1,11 @@
 """Bootstrap, joining disks, snapshots in slices, installed states, hashes."""
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
-from kvraft.replica.forwarding import HashReport, decode, encode
+from kvraft.core.format.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.snapshots import AWAITED_PAUSE_S
-from kvraft.scheduler import Priority
+from kvraft.replica.writes.forwarding import HashReport, decode, encode
+from kvraft.scheduling.scheduler import Priority
 
 
 class Source:

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from kvraft.consensus.interface import Role
-from kvraft.core.commands import LeaseGrant, Put, decode_entry
-from kvraft.core.limits import ApplyLimits
-from kvraft.replica.leadership import Ticker
+from kvraft.core.format.commands import LeaseGrant, Put, decode_entry
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.replica.cluster.leadership import Ticker
 from kvraft.replica.limits import ReplicaLimits
 
 # -- cluster time

@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure, NotHandedOver
-from kvraft.core.commands import HashMarker, Outcome, Reason
+from kvraft.core.format.commands import HashMarker, Outcome, Reason
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.results import DeleteResult
 from kvraft.core.frozen import FrozenState
-from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import DeleteResult
-from kvraft.replica.forwarding import ForwardReply, HashReport, StillHashing, decode, encode
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
+from kvraft.replica.writes.forwarding import ForwardReply, HashReport, StillHashing, decode, encode
 
 # -- leadership handed over
 

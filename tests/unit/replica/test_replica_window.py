@@ -3,9 +3,17 @@
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import Action, ActionKind, DeleteRange, LeaseGrant, Outcome, Put, Update
+from kvraft.core.format.commands import (
+    Action,
+    ActionKind,
+    DeleteRange,
+    LeaseGrant,
+    Outcome,
+    Put,
+    Update,
+)
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.window import MAX_SIZE
+from kvraft.scheduling.window import MAX_SIZE
 
 ROUND_TRIP_S = 0.05
 

@@ -5,12 +5,12 @@ from itertools import count
 
 import pytest
 
-from kvraft.core.commands import Limit, Put, Reason, SetLimits
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.commands import Limit, Put, Reason, SetLimits
+from kvraft.core.format.limits import RequestLimits
 from kvraft.problems import Code
-from kvraft.replica.activity import Activity, ClusterActivity
-from kvraft.replica.forwarding import Report, decode, encode
-from kvraft.replica.reports import SINCE_VERSION, TEXT_BYTES, shortened
+from kvraft.replica.cluster.reports import SINCE_VERSION, TEXT_BYTES, shortened
+from kvraft.replica.stats.activity import Activity, ClusterActivity
+from kvraft.replica.writes.forwarding import Report, decode, encode
 
 MIB = 1 << 20
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)

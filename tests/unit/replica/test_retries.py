@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure, Role
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     DetachingUpdate,
@@ -24,12 +24,12 @@ from kvraft.core.commands import (
     Update,
     encode_entry,
 )
-from kvraft.core.etcd_commands import EtcdDelete
-from kvraft.core.results import LeaseResult, Replayed, Resolved, SessionResult, UpdateResult
-from kvraft.core.versions import NEWEST_VERSION
-from kvraft.replica.forwarding import ForwardReply, decode, encode
+from kvraft.core.format.etcd_commands import EtcdDelete
+from kvraft.core.format.results import LeaseResult, Replayed, Resolved, SessionResult, UpdateResult
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.writes.forwarding import ForwardReply, decode, encode
 
 COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
 PUT = Put(b"k", b"v")

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import ServingFloor
-from kvraft.core.access import Access, Credential, CredentialKind, User
-from kvraft.core.access_commands import Mode
+from kvraft.core.format.access_commands import Mode
 from kvraft.core.machine import StateMachine
-from kvraft.replica.expiries import Expiries
-from kvraft.replica.serving import Serving
+from kvraft.core.tables.access import Access, Credential, CredentialKind, User
+from kvraft.replica.access.serving import Serving
+from kvraft.replica.access.token_warnings import Expiries
 
 DAY = 86_400_000
 

@@ -3,9 +3,9 @@
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.commands import Put
-from kvraft.replica.forwarding import HashReport, encode
-from kvraft.replica.timings import RECENT, Timings
+from kvraft.core.format.commands import Put
+from kvraft.replica.stats.timings import RECENT, Timings
+from kvraft.replica.writes.forwarding import HashReport, encode
 
 
 class Clock:

@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft.core.access_commands import Mode, SetAccess
-from kvraft.core.commands import (
+from kvraft.core.checks.members import replacing, with_learners, without
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import (
     Entry,
     Limit,
     Member,
@@ -18,10 +19,9 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.members import replacing, with_learners, without
-from kvraft.core.results import LimitsResult
-from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
-from kvraft.replica.leadership import MemberProposer
+from kvraft.core.format.results import LimitsResult
+from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
+from kvraft.replica.cluster.leadership import MemberProposer
 from kvraft.replica.outcomes import RequestFailure
 
 DISKS = {"n1": 1, "n2": 2, "n3": 3}

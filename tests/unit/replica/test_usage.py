@@ -6,7 +6,7 @@ import pytest
 from core_locks import SHARED, acquire, with_lease
 from core_states import apply
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     GuardPrefix,
     KeyRequestId,
     LeaseGrant,
@@ -15,11 +15,11 @@ from kvraft.core.commands import (
     Request,
     SetInvariant,
 )
-from kvraft.core.limits import CHANGEABLE, RequestLimits
+from kvraft.core.format.limits import CHANGEABLE, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.space import Admission
+from kvraft.replica.writes.space import SpaceGuard
 
 MIB = 1 << 20
 KEYS = (b"a", b"b", b"c")
@@ -42,7 +42,7 @@ def machine():
 
 @pytest.fixture
 def admission():
-    return Admission(RequestLimits(), ReplicaLimits())
+    return SpaceGuard(RequestLimits(), ReplicaLimits())
 
 
 def below_use(admission, machine, **limits):

@@ -6,14 +6,14 @@ from unittest.mock import Mock
 import pytest
 from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, drain, keys, put
 
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Reason
-from kvraft.core.history import Chunk
-from kvraft.core.results import Refused
-from kvraft.replica.credentials import Permit
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.results import Refused
+from kvraft.core.tables.history import Chunk
+from kvraft.replica.access.credentials import Permit
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.watches import AT_ONCE, Kind, Message, WatchEnd, WatchSpec
+from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, WatchSpec
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, put
 
-from kvraft.core.commands import Reason
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.core.format.commands import Reason
+from kvraft.replica.streams.watches import Kind, WatchSpec
 
 
 class Owner:

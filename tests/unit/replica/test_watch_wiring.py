@@ -1,7 +1,7 @@
 """The replica passes changes and snapshots to watches."""
 
-from kvraft.core.commands import Delete, Entry, Put, Reason, encode_entry
-from kvraft.replica.watches import Kind, Watcher, WatchSpec
+from kvraft.core.format.commands import Delete, Entry, Put, Reason, encode_entry
+from kvraft.replica.streams.watches import Kind, Watcher, WatchSpec
 
 ALL = WatchSpec(Kind.PREFIX, b"")
 

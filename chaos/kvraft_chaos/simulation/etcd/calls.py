@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
 from kvraft.etcd import election_pb2, kv_pb2, lease_pb2, lock_pb2, watch_pb2
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.event_loop import SimulatedLoop

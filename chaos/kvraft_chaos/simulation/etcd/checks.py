@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from kvraft.core.commands import Command, LeaseKeepAlive, Mutation, Reason, version_of
-from kvraft.core.etcd_commands import EtcdLeaseGrant, EtcdRange, EtcdTxn
-from kvraft.core.limits import ETCD_TTL_MAX_MS
-from kvraft.core.results import EtcdResult, LeaseResult, Refused, Resolved, Result
-from kvraft.core.versions import FIRST_VERSION
+from kvraft.core.format.commands import Command, LeaseKeepAlive, Mutation, Reason, version_of
+from kvraft.core.format.etcd_commands import EtcdLeaseGrant, EtcdRange, EtcdTxn
+from kvraft.core.format.limits import ETCD_TTL_MAX_MS
+from kvraft.core.format.results import EtcdResult, LeaseResult, Refused, Resolved, Result
+from kvraft.core.format.versions import FIRST_VERSION
 from kvraft.etcd import kv_pb2, lease_pb2
 from kvraft_chaos.model.etcd import Readable, selected
 from kvraft_chaos.model.state import EtcdStep, Lease

@@ -8,9 +8,9 @@ from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
-from kvraft.core.commands import LeaseRevoke, Mutation
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import LeaseRevoke, Mutation
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -20,8 +20,8 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.keyspace import Record
-from kvraft.core.results import KeyValue, LeaseResult, Result
+from kvraft.core.format.results import KeyValue, LeaseResult, Result
+from kvraft.core.tables.keyspace import Record
 from kvraft.etcd import kv_pb2, lease_pb2, mvcc_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import RangeRequest, TxnRequest

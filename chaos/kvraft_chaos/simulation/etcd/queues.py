@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from kvraft.core.results import KeyValue
+from kvraft.core.format.results import KeyValue
 from kvraft.etcd import election_pb2, lock_pb2, mvcc_pb2
 from kvraft.etcd.election_pb2 import LeaderKey, LeaderRequest, LeaderResponse
 from kvraft_chaos.simulation.applied_log import AppliedLog

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvraft.core.commands import LeaseRevoke, Mutation
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import LeaseRevoke, Mutation
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -15,7 +15,7 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.limits import ETCD_TTL_MAX_MS
+from kvraft.core.format.limits import ETCD_TTL_MAX_MS
 from kvraft_chaos.model.etcd import writes_twice
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.model.values import FIELDS

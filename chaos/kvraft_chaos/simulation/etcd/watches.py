@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvraft.core.etcd_commands import EtcdRange
+from kvraft.core.format.etcd_commands import EtcdRange
 from kvraft.etcd import mvcc_pb2
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvraft_chaos.model.etcd import selects

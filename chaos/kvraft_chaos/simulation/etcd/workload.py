@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.core.commands import LeaseRevoke, Mutation, SessionOpen
-from kvraft.core.etcd_commands import EtcdLeaseGrant, EtcdRange, bounds
+from kvraft.core.format.commands import LeaseRevoke, Mutation, SessionOpen
+from kvraft.core.format.etcd_commands import EtcdLeaseGrant, EtcdRange, bounds
 from kvraft.etcd.kv_pb2 import RangeRequest
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft_chaos.model.locks import CHOSEN_IDS

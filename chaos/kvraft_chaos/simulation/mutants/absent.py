@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from kvraft.consensus.interface import Hello
 from kvraft.core.machine import StateMachine
 from kvraft.datadir import quarantine
-from kvraft.replica import upgrades
+from kvraft.replica.cluster import upgrades
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 

@@ -6,20 +6,20 @@ from typing import Any
 
 from kvraft.api.access.controller import Submission
 from kvraft.api.execution.gateway import Gateway
-from kvraft.core import authorization, concealment
-from kvraft.core.access import Access
-from kvraft.core.access_commands import Caller, Mode, Verb
-from kvraft.core.authorization import Authorizer
-from kvraft.core.commands import Request, Txn
-from kvraft.core.deduplication import Outcomes
-from kvraft.core.etcd_commands import EtcdPut, EtcdTxn
-from kvraft.core.lock_queues import LockQueues
+from kvraft.core.apply import authorization, concealment
+from kvraft.core.apply.authorization import Authorizer
+from kvraft.core.apply.lock_queues import LockQueues
+from kvraft.core.checks.rights import Rights
+from kvraft.core.format.access_commands import Caller, Mode, Verb
+from kvraft.core.format.commands import Request, Txn
+from kvraft.core.format.etcd_commands import EtcdPut, EtcdTxn
 from kvraft.core.machine import StateMachine
-from kvraft.core.quotas import Quotas
-from kvraft.core.rights import Rights
-from kvraft.core.state import State
-from kvraft.replica.credentials import Credential, Permits
-from kvraft.replica.watches import WatchHub
+from kvraft.core.tables.access import Access
+from kvraft.core.tables.deduplication import Outcomes
+from kvraft.core.tables.quotas import Quotas
+from kvraft.core.tables.state import State
+from kvraft.replica.access.credentials import Credential, Permits
+from kvraft.replica.streams.watches import WatchHub
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 
 COMMANDS = "commands_get_the_rights_of_their_caller"

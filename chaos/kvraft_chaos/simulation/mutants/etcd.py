@@ -3,21 +3,23 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from kvraft.core import etcd_reads, etcd_validation, etcd_writes, leases
-from kvraft.core.conditions import RECORD_FIELDS
-from kvraft.core.etcd_commands import Compare, EtcdLeaseGrant, EtcdPut, EtcdRange, bounds
-from kvraft.core.etcd_reads import RangeRead, Step
+from kvraft.core.apply import etcd_writes
+from kvraft.core.apply.lease_grants import Lessor
+from kvraft.core.apply.writes import Plan
+from kvraft.core.checks import etcd_validation
+from kvraft.core.format.conditions import RECORD_FIELDS
+from kvraft.core.format.etcd_commands import Compare, EtcdLeaseGrant, EtcdPut, EtcdRange, bounds
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.results import LeaseResult, Refused
+from kvraft.core.format.versions import FIRST_VERSION
 from kvraft.core.frozen import IMPLICIT
-from kvraft.core.history import History, HistoryPoint
-from kvraft.core.lessor import Lessor
-from kvraft.core.limits import ApplyLimits, RequestLimits
-from kvraft.core.results import LeaseResult, Refused
 from kvraft.core.snapshot import LoadedHistory, LoadedLeases
-from kvraft.core.versions import FIRST_VERSION
-from kvraft.core.writes import Plan
+from kvraft.core.tables import etcd_reads, leases
+from kvraft.core.tables.etcd_reads import RangeRead, Step
+from kvraft.core.tables.history import History, HistoryPoint
 from kvraft.replica import replica
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.retries import _Command, _Write
+from kvraft.replica.writes.retries import _Command, _Write
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 COMMANDS = "etcd_commands_and_replies_match_the_model"

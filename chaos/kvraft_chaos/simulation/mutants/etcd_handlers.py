@@ -10,11 +10,11 @@ from kvraft.api.etcd import queues
 from kvraft.api.etcd.queues import Contender, Queues
 from kvraft.api.etcd.ranges import Selection
 from kvraft.api.etcd.watches import NO_WATCH, WatchStream
-from kvraft.core.etcd_reads import Row
-from kvraft.core.history import HistoryPoint
+from kvraft.core.tables.etcd_reads import Row
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 # ruff: noqa: SLF001 - the bugs are injected into private methods

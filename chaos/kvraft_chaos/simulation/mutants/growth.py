@@ -1,7 +1,7 @@
 """Injected bugs that let a grown cluster bootstrap a second store."""
 
-from kvraft.replica import growth
-from kvraft.replica.reports import Reports
+from kvraft.replica.cluster import growth
+from kvraft.replica.cluster.reports import Reports
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 

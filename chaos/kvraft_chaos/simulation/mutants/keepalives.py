@@ -3,10 +3,10 @@
 from math import inf
 from typing import Any
 
-from kvraft.core import authorization
-from kvraft.core.commands import RenewLeases
-from kvraft.replica.keepalives import KeepAlives
-from kvraft.replica.leadership import ClusterClock
+from kvraft.core.apply import authorization
+from kvraft.core.format.commands import RenewLeases
+from kvraft.replica.cluster.leadership import ClusterClock
+from kvraft.replica.writes.keepalives import KeepAlives
 from kvraft_chaos.simulation.mutants.access import COMMANDS
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 

@@ -3,17 +3,18 @@
 from collections.abc import Iterator
 from hashlib import blake2b
 
-from kvraft.core import lock_queues, machine, writes
-from kvraft.core.commands import Acquire, Fence, Txn
+from kvraft.core import machine
+from kvraft.core.apply import lock_queues, writes
+from kvraft.core.apply.lease_lifecycle import Lifetimes
+from kvraft.core.apply.lock_queues import LockQueues
+from kvraft.core.apply.writes import Plan, transact
+from kvraft.core.format.commands import Acquire, Fence, Txn
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import Refused, ReleaseResult, TxnResult
 from kvraft.core.frozen import FrozenState
-from kvraft.core.history import Cause
-from kvraft.core.lifetimes import Lifetimes
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.lock_queues import LockQueues
-from kvraft.core.locks import EndedLockRequests, LockRequest, LockRequests, admits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused, ReleaseResult, TxnResult
-from kvraft.core.writes import Plan, transact
+from kvraft.core.tables.history import Cause
+from kvraft.core.tables.locks import EndedLockRequests, LockRequest, LockRequests, admits
 from kvraft.replica import snapshots
 from kvraft.replica.snapshots import StateLoading
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced

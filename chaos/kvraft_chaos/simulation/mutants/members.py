@@ -12,12 +12,12 @@ from kvraft.consensus.membership.config_log import Configurations
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
-from kvraft.core.commands import Configure
+from kvraft.core.format.commands import Configure
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem
-from kvraft.replica import leadership, member_checks
+from kvraft.replica.cluster import leadership, member_checks
+from kvraft.replica.cluster.reconfiguration import Reconfiguration
 from kvraft.replica.outcomes import Done
-from kvraft.replica.reconfiguration import Reconfiguration
 from kvraft.replica.replica import Replica
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 

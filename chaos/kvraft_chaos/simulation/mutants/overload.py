@@ -4,9 +4,9 @@ from collections import OrderedDict
 from typing import Any
 
 from kvraft.replica import replica
-from kvraft.replica.batcher import Batcher
-from kvraft.replica.traits import EntryCosts
-from kvraft.scheduler import Scheduler
+from kvraft.replica.writes.batcher import Batcher
+from kvraft.replica.writes.traits import EntryCosts
+from kvraft.scheduling.scheduler import Scheduler
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 

@@ -5,12 +5,13 @@ from typing import Any
 
 from kvraft.consensus.interface import PeerStatus
 from kvraft.consensus.raft.elections import LeaderContact
-from kvraft.core import frozen, members
-from kvraft.core.commands import Configure
+from kvraft.core import frozen
+from kvraft.core.checks import members
+from kvraft.core.format.commands import Configure
 from kvraft.problems import Code, Problem
-from kvraft.replica import follower_health, member_checks
-from kvraft.replica.follower_health import FollowerHealth
-from kvraft.replica.learners import Learners
+from kvraft.replica.cluster import follower_health, member_checks
+from kvraft.replica.cluster.follower_health import FollowerHealth
+from kvraft.replica.cluster.learners import Learners
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 

@@ -7,11 +7,11 @@ from kvraft.api.etcd.watches import WatchService, WatchStream
 from kvraft.api.execution.gateway import Gateway
 from kvraft.api.native.backups import Backups
 from kvraft.consensus.engine import RaftEngine
-from kvraft.core.access_commands import Mode
-from kvraft.replica.confirmations import Confirmations
-from kvraft.replica.credentials import ABSENT
+from kvraft.core.format.access_commands import Mode
+from kvraft.replica.access.confirmations import Confirmations
+from kvraft.replica.access.credentials import ABSENT
+from kvraft.replica.access.serving import Serving
 from kvraft.replica.housekeeping import Housekeeping
-from kvraft.replica.serving import Serving
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 
 REPLACED = "a_replaced_disk_serves_nothing_until_it_has_caught_up"

@@ -8,8 +8,11 @@ from typing import Any
 
 from kvraft.consensus.interface import Applying, Consensus, Hello
 from kvraft.core import machine as core_machine
-from kvraft.core import writes
-from kvraft.core.commands import (
+from kvraft.core.apply import writes
+from kvraft.core.apply.keys import Keys, KeyWrite
+from kvraft.core.apply.lease_lifecycle import Lifetimes
+from kvraft.core.apply.writes import PLANNERS, KeyMutation, Plan, transact, unmet
+from kvraft.core.format.commands import (
     Bootstrap,
     Command,
     Entry,
@@ -25,29 +28,35 @@ from kvraft.core.commands import (
     Txn,
     Upgrade,
 )
-from kvraft.core.deduplication import Deduplication
+from kvraft.core.format.layouts import I64
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
+    LeaseResult,
+    Refused,
+    Replayed,
+    Resolved,
+    Result,
+    TxnResult,
+    Unmet,
+)
+from kvraft.core.format.versions import NEWEST_VERSION, known_version
 from kvraft.core.frozen import FrozenState, Section, section
-from kvraft.core.guards import Invariants
-from kvraft.core.history import Cause, History
-from kvraft.core.keys import Keys, KeyWrite
-from kvraft.core.keyspace import Record
-from kvraft.core.layouts import I64
-from kvraft.core.lifetimes import Lifetimes
-from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LeaseResult, Refused, Replayed, Resolved, Result, TxnResult, Unmet
 from kvraft.core.snapshot import LoadedHistory
-from kvraft.core.versions import NEWEST_VERSION, known_version
-from kvraft.core.writes import PLANNERS, KeyMutation, Plan, transact, unmet
-from kvraft.replica import snapshots, upgrades
-from kvraft.replica.batcher import AppliedBatch
-from kvraft.replica.forwarding import Forwarder
-from kvraft.replica.leadership import ClusterClock
+from kvraft.core.tables.deduplication import Deduplication
+from kvraft.core.tables.guards import Invariants
+from kvraft.core.tables.history import Cause, History
+from kvraft.core.tables.keyspace import Record
+from kvraft.replica import snapshots
+from kvraft.replica.cluster import upgrades
+from kvraft.replica.cluster.leadership import ClusterClock
+from kvraft.replica.cluster.upgrades import Upgrades
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.snapshots import StateLoading
-from kvraft.replica.upgrades import Upgrades
-from kvraft.replica.watches import Change, Message, Watcher
+from kvraft.replica.streams.watches import Change, Message, Watcher
+from kvraft.replica.writes.batcher import AppliedBatch
+from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 from kvraft_client.policy.progress import WatchPosition
 

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from kvraft.core.commands import Reason
-from kvraft.core.members import without
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.checks.members import without
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.set_aside import is_set_aside
 from kvraft_chaos.simulation.members import Cluster

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from kvraft.core import commands as c
-from kvraft.core.access_commands import (
+from kvraft.core.format import commands as c
+from kvraft.core.format.access_commands import (
     AddToken,
     AddUser,
     ChangeRole,
@@ -17,11 +17,11 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.access_checks import Secret
 from kvraft_chaos.simulation.access_frontend import AccessFrontend

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from functools import partial
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     Command,
@@ -29,11 +29,10 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.commands import Put as PutCommand
-from kvraft.core.conditions import Clause, Operator, Target
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import (
+from kvraft.core.format.commands import Put as PutCommand
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
     CasResult,
     KeyValue,
     LeaseResult,
@@ -46,11 +45,12 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
+from kvraft.core.machine import StateMachine
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.replica import Replica
-from kvraft.replica.watches import Kind, Message, Watcher, WatchSpec
+from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchSpec
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import ClientProcess

@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import Any, Self, TypeVar
 
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.core.commands import LeaseRevoke, Mutation
-from kvraft.core.conditions import Operator, Target
-from kvraft.core.etcd_commands import (
+from kvraft.core.format.commands import LeaseRevoke, Mutation
+from kvraft.core.format.conditions import Operator, Target
+from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
     EtcdDelete,
@@ -17,7 +17,7 @@ from kvraft.core.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft.replica.limits import ReplicaLimits
 from kvraft_chaos.simulation.application import Bounds

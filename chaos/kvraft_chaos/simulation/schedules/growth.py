@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvraft.core.commands import Reason
+from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
 from kvraft_chaos.simulation.members import Cluster
 from kvraft_chaos.simulation.node import Settings

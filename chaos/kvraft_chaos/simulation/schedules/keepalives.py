@@ -1,7 +1,7 @@
 """Scripted tests of merged keepalives, and of the pause of cluster time."""
 
-from kvraft.core.commands import LeaseGrant, LeaseKeepAlive
-from kvraft.core.results import LeaseResult
+from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive
+from kvraft.core.format.results import LeaseResult
 from kvraft.replica.outcomes import Answer
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
 from kvraft_chaos.simulation.schedules.clients import (

@@ -5,9 +5,9 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
-from kvraft.core.commands import LeaseRevoke, Mutation
-from kvraft.core.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
-from kvraft.core.limits import ApplyLimits
+from kvraft.core.format.commands import LeaseRevoke, Mutation
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
+from kvraft.core.format.limits import ApplyLimits
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.application import Store as Application

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     Fence,
     GuardPrefix,
@@ -16,9 +16,8 @@ from kvraft.core.commands import (
     Request,
     Txn,
 )
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.locks import LockChange
-from kvraft.core.results import (
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.results import (
     AcquireResult,
     Ending,
     LeaseResult,
@@ -26,6 +25,7 @@ from kvraft.core.results import (
     Refused,
     Result,
 )
+from kvraft.core.tables.locks import LockChange
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
 from kvraft_chaos.simulation.schedules.clients import (

@@ -7,8 +7,8 @@ from functools import partial
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
-from kvraft.core.commands import Reason
-from kvraft.core.members import replacing, without
+from kvraft.core.checks.members import replacing, without
+from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
 from kvraft_chaos.simulation.client_process import application

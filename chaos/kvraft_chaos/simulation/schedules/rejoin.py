@@ -14,8 +14,8 @@ from kvraft.consensus.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from kvraft.core.commands import Action, ActionKind, Update
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.core.format.commands import Action, ActionKind, Update
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.operators import OLD_COPIES, Operators

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from functools import partial
 
-from kvraft.core.commands import Configure, Reason
-from kvraft.core.members import replacing, voters, without
+from kvraft.core.checks.members import replacing, voters, without
+from kvraft.core.format.commands import Configure, Reason
 from kvraft.problems import Code
 from kvraft_chaos.simulation.applied_log import AppliedEntry
 from kvraft_chaos.simulation.client_process import application

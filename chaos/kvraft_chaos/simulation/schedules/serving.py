@@ -1,10 +1,10 @@
-"""Scripted tests of the rule for when a node may serve its local state (`replica/serving.py`)."""
+"""Scripted tests of when a node may serve its local state (`replica/access/serving.py`)."""
 
 from dataclasses import replace
 
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Put
-from kvraft.replica.credentials import ABSENT, Credential
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Put
+from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft_chaos.simulation import closing
 from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, schedule
 from kvraft_chaos.simulation.schedules.clients import REPLICA, machine

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from kvraft.cli.data.migration.access import Login
 from kvraft.cli.data.migration.connection import Connection, CopyFailed, Rejected, concurrently
 from kvraft.cli.data.migration.journal import Journal
-from kvraft.core.access_commands import ROOT
-from kvraft.core.etcd_commands import bounds
-from kvraft.core.prefixes import prefix_end
+from kvraft.core.format.access_commands import ROOT
+from kvraft.core.format.etcd_commands import bounds
+from kvraft.core.format.prefixes import prefix_end
 from kvraft.etcd.permission_pb2 import Permission, UserAddOptions
 
 _ALL = b"\0"

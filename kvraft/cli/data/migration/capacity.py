@@ -7,7 +7,7 @@ from kvraft.cli.data.migration.comparison import Comparison, Step
 from kvraft.cli.data.migration.plan import Keys, Plan
 from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.output import count_of_keys
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.limits import RequestLimits
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.values import NodeStatus

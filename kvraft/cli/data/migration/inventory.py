@@ -4,8 +4,8 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from kvraft.cli.data.migration.accounts import Fact, role_facts, user_facts
-from kvraft.core.access import role_for_etcd, role_of_etcd
-from kvraft.core.access_commands import ROOT
+from kvraft.core.format.access_commands import ROOT
+from kvraft.core.tables.access import role_for_etcd, role_of_etcd
 from kvraft.etcd.permission_pb2 import Permission
 from kvraft.formats.printable import printable
 from kvraft_client.errors import KvraftError

@@ -7,7 +7,7 @@ from kvraft.cli.data.migration.connection import COMPACTED, FUTURE, PERMISSION_D
 from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import count_of, range_of
-from kvraft.core.limits import REVISION_LEAP
+from kvraft.core.format.limits import REVISION_LEAP
 from kvraft_client.errors import KvraftError
 from kvraft_client.policy.retry import OLDER_NODE
 

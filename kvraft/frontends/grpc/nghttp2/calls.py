@@ -20,7 +20,7 @@ from kvraft.api.execution.strangers import Reservation
 from kvraft.api.execution.unary import DataCall
 from kvraft.api.monitoring.capacity import Usage
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome
+from kvraft.core.format.commands import Outcome
 from kvraft.frontends.grpc.nghttp2.engine import CANCEL, INTERNAL_ERROR, Headers
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Rejection, Shedder

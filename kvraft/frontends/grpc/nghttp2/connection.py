@@ -17,7 +17,7 @@ from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
 from kvraft.net.protocol_switch import Connect
 from kvraft.net.throttled_log import ThrottledLog
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 
 SLICE_BYTES: Final = 8 << 10
 """Input is parsed in slices of this size. The size bounds the work between two checks of the time,

@@ -5,7 +5,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import Final, Protocol
 
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 LINGER_S: Final = 0.05
 """Longest time for which the reply to a ping waits for a response that can share its packet."""

@@ -9,7 +9,7 @@ from kvraft.frontends.grpc.nghttp2.connection import Connection, Shared
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.net.protocol_switch import Connect
 from kvraft.net.throttled_log import ThrottledLog
-from kvraft.scheduler import Job, Priority
+from kvraft.scheduling.scheduler import Job, Priority
 
 RECEIVE_BYTES: Final = 256 << 10
 """Size of the receive buffer that all connections share."""

@@ -13,7 +13,7 @@ import h11
 from kvraft.api.common.errors import Status
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.stream import QUEUED_BYTES, Link, Stream
-from kvraft.scheduler import Job, Priority, Scheduler
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 _NOT_FORWARDED: Final = (b"host", b"expect", b"te")
 _OF_CONNECTION: Final = (b"connection", b"transfer-encoding")

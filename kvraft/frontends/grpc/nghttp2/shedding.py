@@ -14,11 +14,11 @@ from typing import Final, NamedTuple, Protocol
 from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.stream import refusal
 from kvraft.frontends.metadata import status_for
-from kvraft.scheduler import Job, Priority
+from kvraft.scheduling.scheduler import Job, Priority
 
 REQUESTS_AT_ONCE, KEEPALIVES_AT_ONCE, SLICES_AT_ONCE = 512, 1_024, 32
 """Limits on the overdue input that one loop iteration parses beyond the time that the scheduler

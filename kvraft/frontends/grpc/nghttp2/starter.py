@@ -6,7 +6,7 @@ predictors. Running each stage for all calls saves about a tenth of the leader's
 
 from typing import Final, Protocol
 
-from kvraft.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 BATCH_CALLS: Final = 64
 """A batch starts as soon as it has this many calls."""

@@ -12,7 +12,7 @@ from kvraft.api.common.context import Credential
 from kvraft.api.common.errors import CallError, Status
 from kvraft.api.execution.methods import MessageLimits
 from kvraft.api.execution.strangers import Reservation
-from kvraft.core.commands import Outcome
+from kvraft.core.format.commands import Outcome
 from kvraft.frontends.grpc.compression import unpacked
 from kvraft.frontends.grpc.nghttp2.engine import Engine, Headers
 from kvraft.frontends.grpc.status import (
@@ -22,7 +22,7 @@ from kvraft.frontends.grpc.status import (
     compression_disabled,
 )
 from kvraft.frontends.metadata import Metadata
-from kvraft.scheduler import Origin
+from kvraft.scheduling.scheduler import Origin
 
 QUEUED_BYTES: Final = 16 << 10
 """A handler waits before sending its next message while this many bytes are unsent."""

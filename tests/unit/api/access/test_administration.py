@@ -8,8 +8,8 @@ from closed_node import closed_node, token
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.native import access_messages
-from kvraft.core.access_commands import AddToken, AddUser, SetRole, token_digest
-from kvraft.core.limits import GRANTS_PER_ROLE
+from kvraft.core.format.access_commands import AddToken, AddUser, SetRole, token_digest
+from kvraft.core.format.limits import GRANTS_PER_ROLE
 
 pytestmark = pytest.mark.asyncio
 

@@ -19,7 +19,7 @@ from kvraft.api.access import refusals
 from kvraft.api.access.controller import CATCH_UP_S
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.gateway import EtcdGateway
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddEtcdUser,
     AddToken,
@@ -33,8 +33,8 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.commands import As, Outcome, Put, Reason, encode_command
-from kvraft.core.limits import RequestLimits
+from kvraft.core.format.commands import As, Outcome, Put, Reason, encode_command
+from kvraft.core.format.limits import RequestLimits
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.etcd import watch_pb2_grpc as etcd_watch_pb2_grpc
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles

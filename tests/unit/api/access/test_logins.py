@@ -7,11 +7,11 @@ import pytest
 from closed_node import PIPELINE, closed_node, next_of, token
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.access_commands import ChangeUser, DeleteUser, SetRole, token_digest
-from kvraft.core.commands import Put
+from kvraft.core.format.access_commands import ChangeUser, DeleteUser, SetRole, token_digest
+from kvraft.core.format.commands import Put
 from kvraft.etcd import lease_pb2 as etcd_lease_pb2
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
-from kvraft.replica.credentials import Permits
+from kvraft.replica.access.credentials import Permits
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2, watch_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]

@@ -11,8 +11,8 @@ from cheap_passwords import CHEAP
 from kvraft.api.access import passwords
 from kvraft.api.access.passwords import Passwords, source_of
 from kvraft.api.common.errors import CallError
-from kvraft.core.access_commands import token_digest
-from kvraft.core.commands import Reason
+from kvraft.core.format.access_commands import token_digest
+from kvraft.core.format.commands import Reason
 from kvraft.node.plain_passwords import PlainPasswords
 from tests.harness.waiting import eventually
 

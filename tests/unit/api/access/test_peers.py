@@ -3,14 +3,14 @@
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.core.access_commands import Grant, Verb
-from kvraft.core.commands import Reason
-from kvraft.core.layouts import CodecError
-from kvraft.core.results import DeleteResult, Refused
-from kvraft.core.rights import NO_CREDENTIAL, AccessDenial
-from kvraft.replica.forwarding import Enforcing, ForwardReply, Report, decode, encode
-from kvraft.replica.mode_switch import closing_refusal, obstacles
+from kvraft.core.checks.rights import NO_CREDENTIAL, AccessDenial
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.format.results import DeleteResult, Refused
+from kvraft.replica.access.mode_switch import closing_refusal, obstacles
 from kvraft.replica.outcomes import Answer
+from kvraft.replica.writes.forwarding import Enforcing, ForwardReply, Report, decode, encode
 
 LACKING = AccessDenial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a", None))
 

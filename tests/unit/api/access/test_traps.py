@@ -7,7 +7,7 @@ from closed_node import PIPELINE, bearer, closed_node, grants, next_of, token
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     AddToken,
     ChangeRole,
     ChangeUser,
@@ -19,7 +19,7 @@ from kvraft.core.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     GuardPrefix,
     LeaseGrant,

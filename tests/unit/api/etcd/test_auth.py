@@ -16,7 +16,7 @@ from kvraft.api.access.audit import Audit
 from kvraft.api.etcd import leases
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.native.cluster import HostStatus
-from kvraft.core.access_commands import (
+from kvraft.core.format.access_commands import (
     RECOVERY,
     AddToken,
     ChangeUser,
@@ -24,7 +24,7 @@ from kvraft.core.access_commands import (
     SetAccess,
     token_digest,
 )
-from kvraft.core.commands import As, Outcome, Reason
+from kvraft.core.format.commands import As, Outcome, Reason
 from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.outcomes import RequestFailure

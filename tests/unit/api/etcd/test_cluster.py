@@ -15,16 +15,16 @@ from scripted_node import BytesBackup, ScriptedNode
 from kvraft.api.etcd import cluster, maintenance
 from kvraft.api.etcd.cluster import MemberDirectory, Urls
 from kvraft.api.etcd.services import EtcdServices
-from kvraft.core.commands import Bootstrap, Delete, Member, Outcome, Put, Reason, Upgrade
-from kvraft.core.limits import ApplyLimits
-from kvraft.core.members import promoted
-from kvraft.core.versions import NEWEST_VERSION
+from kvraft.core.checks.members import promoted
+from kvraft.core.format.commands import Bootstrap, Delete, Member, Outcome, Put, Reason, Upgrade
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd import cluster_pb2, cluster_pb2_grpc
 from kvraft.formats.etcd_snapshot import TAIL_BYTES, backup_size
 from kvraft.problems import Code
-from kvraft.replica.forwarding import Report
+from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.reports import PeerReport
+from kvraft.replica.writes.forwarding import Report
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.api.common.errors import STATUS, CallError, StatusCode
 from kvraft.api.etcd.errors import translate, translate_stream, translate_write
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 
 READ, WRITE, STREAM = translate, translate_write, translate_stream
 

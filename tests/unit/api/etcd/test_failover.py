@@ -11,8 +11,8 @@ from kvraft.api.access.controller import AccessController
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.gateway import EtcdGateway
-from kvraft.core.commands import LeaseKeepAlive
-from kvraft.core.results import LeaseResult
+from kvraft.core.format.commands import LeaseKeepAlive
+from kvraft.core.format.results import LeaseResult
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft.replica.outcomes import Answer
 from tests.harness.waiting import eventually

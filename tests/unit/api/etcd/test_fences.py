@@ -10,8 +10,8 @@ from http_node import serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.gateway import future_of
-from kvraft.core.commands import Acquire, GuardPrefix, SetInvariant
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import Acquire, GuardPrefix, SetInvariant
+from kvraft.core.format.results import Refused
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft.node.in_memory import MemoryNode
 from kvraft.v1 import error_pb2

@@ -11,7 +11,7 @@ from http_node import close, serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.node.in_memory import MemoryNode
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio

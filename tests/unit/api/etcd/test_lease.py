@@ -5,8 +5,8 @@ from etcd_calls import apply, failure
 from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.commands import LeaseGrant, Put
-from kvraft.core.etcd_commands import EtcdPut
+from kvraft.core.format.commands import LeaseGrant, Put
+from kvraft.core.format.etcd_commands import EtcdPut
 from kvraft.etcd import lease_pb2, lease_pb2_grpc
 from kvraft_client import AsyncClient
 

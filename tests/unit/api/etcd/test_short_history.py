@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from etcd_calls import apply, failure
 
-from kvraft.core.etcd_commands import Compact, EtcdPut
+from kvraft.core.format.etcd_commands import Compact, EtcdPut
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
 from kvraft.v1 import kv_messages_pb2
 from kvraft.v1 import kv_pb2_grpc as own_kv

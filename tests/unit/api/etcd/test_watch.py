@@ -10,10 +10,10 @@ from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.watch_events import creation_of
-from kvraft.core.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.etcd import mvcc_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvraft.replica.watches import Kind
+from kvraft.replica.streams.watches import Kind
 from tests.harness.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]

@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.etcd.watches import WatchStream
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
 
 

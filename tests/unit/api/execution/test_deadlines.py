@@ -10,7 +10,7 @@ from grpc_wire import Wire, failing
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, kv_pb2
 

@@ -12,8 +12,8 @@ from grpc_wire import Wire, failing
 
 from kvraft.api.common.errors import STATUS, CallError
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.results import Refused
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 

@@ -12,7 +12,7 @@ from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.execution.executor import CommandCall, long_read
 from kvraft.api.execution.long_responses import LARGE_BYTES, PATIENCE, EncodedResponse, LongResponse
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2
 from tests.harness.waiting import eventually
 

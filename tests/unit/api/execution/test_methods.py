@@ -11,7 +11,7 @@ from kvraft.api.common.errors import CallError
 from kvraft.api.common.requirements import ADMIN
 from kvraft.api.etcd.errors import NO_CONNECTION
 from kvraft.api.execution.methods import STREAM, TASK, MethodSpec, path_of
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 
 pytestmark = pytest.mark.asyncio
 PUT = "/kvraft.v1.KVService/Put"

@@ -11,7 +11,7 @@ from http_node import serving
 from kvraft.api.common.context import RequestContext
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
-from kvraft.replica.watches import Kind, WatchSpec
+from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -9,9 +9,9 @@ from raw_http2 import RawClient, headers
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.monitoring.capacity import RESOURCES
-from kvraft.core.access_commands import AddUser, SetRole
-from kvraft.core.commands import LeaseGrant, Limit, SetLimits
-from kvraft.core.limits import ROLES, USERS
+from kvraft.core.format.access_commands import AddUser, SetRole
+from kvraft.core.format.commands import LeaseGrant, Limit, SetLimits
+from kvraft.core.format.limits import ROLES, USERS
 from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio

@@ -11,7 +11,7 @@ from grpc_wire import Wire, failure_of
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import SERVICES, Services
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import LIVENESS, HealthService
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
 

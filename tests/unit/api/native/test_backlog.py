@@ -9,7 +9,7 @@ from scheduling import loop_scheduler
 from kvraft.api.native import backlog_index
 from kvraft.api.native.backlog_index import RUNS, BacklogIndex
 from kvraft.api.services import Services
-from kvraft.core.commands import Acquire, Delete, Put, Release
+from kvraft.core.format.commands import Acquire, Delete, Put, Release
 from kvraft.v1 import backlog_pb2, kv_pb2
 from kvraft_client.marks import MARKER_PREFIX, RunRecord, marker_of
 from kvraft_client.recipes.queue_layout import Layout

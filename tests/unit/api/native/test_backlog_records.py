@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvraft.api.services import Services
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.v1 import backlog_pb2, kv_pb2
 
 RELEASED = {

@@ -8,10 +8,10 @@ from http_node import serving
 from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
-from kvraft.core import history_search
-from kvraft.core.commands import Delete, Entry, Put, Txn
-from kvraft.core.history import Cause, Chunk, Event, History, Revision
-from kvraft.core.versions import ACCESS_SINCE
+from kvraft.core.format.commands import Delete, Entry, Put, Txn
+from kvraft.core.format.versions import ACCESS_SINCE
+from kvraft.core.tables import history_search
+from kvraft.core.tables.history import Cause, Chunk, Event, History, Revision
 from kvraft.v1 import kv_pb2, watch_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -57,7 +57,7 @@ async def test_every_change_is_returned_once_whatever_the_page_size(node, limit)
 
 async def test_a_call_searches_a_bounded_part_of_a_long_history(node, monkeypatch):
     monkeypatch.setattr(history_search, "SEARCHED_EVENTS", 50)
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 50)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 50)
     put_all(node, b"rare")
     for _ in range(12):  # several chunks, with revisions that span two of them
         put_all(node, *(b"noise/%d" % each for each in range(40)), value=b"x" * 5000)
@@ -73,8 +73,8 @@ async def test_a_call_searches_a_bounded_part_of_a_long_history(node, monkeypatc
 
 
 async def test_a_page_inside_a_revision_does_not_create_the_earlier_pages_events(node, monkeypatch):
-    monkeypatch.setattr("kvraft.core.history.HISTORY_CHUNK_EVENTS", 8)
-    monkeypatch.setattr("kvraft.core.history.HISTORY_EXTEND_EVENTS", 8)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 8)
+    monkeypatch.setattr("kvraft.core.tables.history.HISTORY_EXTEND_EVENTS", 8)
     keys = [b"%02d" % number for number in range(40)]
     put_all(node, *keys[:3])
     put_all(node, *keys)

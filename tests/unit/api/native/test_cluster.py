@@ -16,10 +16,10 @@ from kvraft.api.execution.gateway import future_of
 from kvraft.api.native.backups import _Backup
 from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import Services
-from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
-from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.commands import Member, MemberDisk, Outcome, Reason, Upgrade
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
-from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2

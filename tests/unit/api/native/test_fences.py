@@ -4,7 +4,7 @@ import pytest
 from grpc import StatusCode
 from grpc_wire import Wire, failing
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Acquire,
     CompareAndSet,
     Expect,

@@ -7,7 +7,7 @@ from grpc import StatusCode
 from grpc.aio import AioRpcError
 from grpc_wire import Wire, failing
 
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
@@ -156,7 +156,7 @@ async def test_a_malformed_demand_is_refused(wire: Wire, fields, text) -> None:
 
 async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
     """Four keys, then gone; a turn of the loop looks at one."""
-    monkeypatch.setattr("kvraft.core.etcd_reads.PAGE_READ_KEYS", 1)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.PAGE_READ_KEYS", 1)
     monkeypatch.setattr(wire.node.scheduler, "should_yield", lambda: True)
     for name in b"abcd":
         await wire.kv.Put(kv_pb2.PutRequest(key=bytes([name]), value=b"1"))

@@ -5,7 +5,15 @@ from grpc import StatusCode
 from grpc_wire import Wire, failing
 
 from kvraft.consensus.interface import ServingFloor
-from kvraft.core.commands import CompareAndSet, Delete, DeleteRange, Expect, Outcome, Put, Reason
+from kvraft.core.format.commands import (
+    CompareAndSet,
+    Delete,
+    DeleteRange,
+    Expect,
+    Outcome,
+    Put,
+    Reason,
+)
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
 

@@ -9,7 +9,15 @@ from grpc import StatusCode
 from grpc_wire import Failed, Wire, failing, failure_of
 from scripted_node import ScriptedNode
 
-from kvraft.core.commands import Acquire, Confirm, LeaseGrant, LockMode, Outcome, Reason, Release
+from kvraft.core.format.commands import (
+    Acquire,
+    Confirm,
+    LeaseGrant,
+    LockMode,
+    Outcome,
+    Reason,
+    Release,
+)
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2, lock_pb2
 from tests.harness.waiting import eventually

@@ -7,8 +7,8 @@ from grpc_wire import Wire
 from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
-from kvraft.core.commands import Fence
-from kvraft.core.results import AcquireResult, LockRequestState
+from kvraft.core.format.commands import Fence
+from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.replica.outcomes import Answer
 from kvraft.v1 import lock_pb2
 

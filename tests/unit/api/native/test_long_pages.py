@@ -9,8 +9,8 @@ from scripted_node import ScriptedNode
 
 from kvraft.api.native.keys import SHORT_PAGE
 from kvraft.api.services import Services
-from kvraft.core.commands import Put
-from kvraft.scheduler import Priority
+from kvraft.core.format.commands import Put
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio

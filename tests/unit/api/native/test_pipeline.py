@@ -12,7 +12,7 @@ from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 from tests.harness.waiting import eventually

@@ -8,7 +8,7 @@ from pipeline_stream import Call, Pipe, put
 from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.commands import Outcome, Reason, Release
+from kvraft.core.format.commands import Outcome, Reason, Release
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 from tests.harness.waiting import eventually

@@ -13,9 +13,9 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.executor import AcquireCall, CommandCall
 from kvraft.api.native.pipeline import NEW_WORK
 from kvraft.api.services import Services
-from kvraft.core.commands import Command, Outcome, Reason
+from kvraft.core.format.commands import Command, Outcome, Reason
 from kvraft.replica.outcomes import Done, RequestFailure
-from kvraft.replica.traits import may_pass
+from kvraft.replica.writes.traits import may_pass
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 
 pytestmark = pytest.mark.asyncio

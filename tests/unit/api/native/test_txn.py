@@ -4,8 +4,8 @@ import pytest
 from grpc import StatusCode
 from grpc_wire import Wire, failing
 
-from kvraft.core.commands import Delete, DeleteRange, Get, GetRange, Put, Txn
-from kvraft.core.conditions import Clause, Operator, Target
+from kvraft.core.format.commands import Delete, DeleteRange, Get, GetRange, Put, Txn
+from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -6,7 +6,7 @@ import pytest
 from grpc import StatusCode
 from grpc_wire import Wire, failing
 
-from kvraft.core.commands import (
+from kvraft.core.format.commands import (
     Action,
     ActionKind,
     DetachingUpdate,
@@ -16,7 +16,7 @@ from kvraft.core.commands import (
     Txn,
     Update,
 )
-from kvraft.core.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -12,10 +12,10 @@ from grpc_wire import Failed, Frontend, Wire, failure_of
 from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
-from kvraft.core.commands import LeaseGrant, Outcome, Reason
+from kvraft.core.format.commands import LeaseGrant, Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.watches import WatchHub
+from kvraft.replica.streams.watches import WatchHub
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 from tests.harness.waiting import eventually
 

@@ -11,11 +11,11 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from http_node import serving
 
 from kvraft.api.common.errors import STATUS
-from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.frontends.http.server import HANDOVER_RETRIES
 from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.scheduler import Priority
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import error_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -11,7 +11,7 @@ from http_node import close, serving
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio

@@ -20,13 +20,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvraft.api.execution.traffic import KEPT, UNREAD
 from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import SERVICES
-from kvraft.core.commands import Outcome, Put, Reason, Release
+from kvraft.core.format.commands import Outcome, Put, Reason, Release
 from kvraft.frontends.http import metrics
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
 from kvraft.problems import Code
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.watches import Kind as Watched
-from kvraft.replica.watches import WatchSpec
+from kvraft.replica.streams.watches import Kind as Watched
+from kvraft.replica.streams.watches import WatchSpec
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
 

@@ -4,7 +4,7 @@ import pytest
 import pytest_asyncio
 from http_node import serving
 
-from kvraft.core.commands import Put
+from kvraft.core.format.commands import Put
 from kvraft.frontends.http import server
 
 pytestmark = pytest.mark.asyncio

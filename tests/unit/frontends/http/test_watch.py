@@ -7,8 +7,8 @@ import pytest
 import pytest_asyncio
 from http_node import close, serving
 
-from kvraft.core.commands import Delete, Put, Txn
-from kvraft.scheduler import Priority
+from kvraft.core.format.commands import Delete, Put, Txn
+from kvraft.scheduling.scheduler import Priority
 
 pytestmark = pytest.mark.asyncio
 

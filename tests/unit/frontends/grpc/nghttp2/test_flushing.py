@@ -6,7 +6,7 @@ import pytest
 from scheduling import ManualLoop
 
 from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
-from kvraft.scheduler import BUDGET_S
+from kvraft.scheduling.scheduler import BUDGET_S
 
 
 class Lingering:

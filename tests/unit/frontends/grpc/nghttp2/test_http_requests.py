@@ -7,7 +7,7 @@ import raw_http2 as h2
 from closed_node import bearer, closed_node
 from frontend_node import MEGABYTE, serving
 
-from kvraft.core.commands import Outcome, Reason
+from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2

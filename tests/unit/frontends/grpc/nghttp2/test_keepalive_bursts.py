@@ -5,8 +5,8 @@ import raw_http2 as h2
 from closed_node import bearer, closed_node
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, Outcome, Reason, RenewLeases
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive, Outcome, Reason, RenewLeases
 from kvraft.etcd import lease_pb2 as etcd_pb2
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import lease_pb2

@@ -8,8 +8,8 @@ import raw_http2 as h2
 from closed_node import closed_node
 from frontend_node import MEGABYTE, serving
 
-from kvraft.core.access_commands import Mode
-from kvraft.core.commands import Put
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.commands import Put
 from kvraft.etcd import kv_pb2, watch_pb2
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import kv_pb2 as own_pb2

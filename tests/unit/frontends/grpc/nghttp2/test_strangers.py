@@ -13,8 +13,8 @@ from raw_http2 import RawClient, data, message
 from kvraft.api.access.audit import Audit
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution import strangers as module
-from kvraft.core.access_commands import AddToken, ChangeUser, Mode, SetAccess, token_digest
-from kvraft.replica.credentials import ABSENT, Credential
+from kvraft.core.format.access_commands import AddToken, ChangeUser, Mode, SetAccess, token_digest
+from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
 

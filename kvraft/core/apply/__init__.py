@@ -1,0 +1,1 @@
+"""The rules by which commands change the state, by subject."""

@@ -1,0 +1,212 @@
+"""Renews and ends leases and lock requests. Ending a lease can end a request, and vice versa.
+
+When a lease expires or is revoked, its keys are deleted, its lock requests are removed and its
+locks pass to the next waiters. All of this happens in one revision. Ending a large lease raises
+`Unfinished`.
+"""
+
+from collections.abc import Collection
+from functools import partial
+from itertools import islice
+
+from kvraft.core.apply.context import ApplyContext
+from kvraft.core.apply.keys import Keys
+from kvraft.core.apply.lock_queues import LockQueues
+from kvraft.core.apply.removal import Removal, Steps, Unfinished
+from kvraft.core.format.commands import LeaseKeepAlive, LeaseRevoke, Release, RenewLeases
+from kvraft.core.format.limits import PLACE_ENTRIES
+from kvraft.core.format.results import (
+    SKIPPED,
+    Ending,
+    LeaseResult,
+    Refused,
+    ReleaseResult,
+    RenewalResult,
+    RevokeResult,
+)
+from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
+from kvraft.core.tables.history import Cause, Event
+from kvraft.core.tables.large_events import CommandEvents
+from kvraft.core.tables.leases import lease_not_found
+from kvraft.core.tables.state import State
+
+
+class Lifetimes:
+    __slots__ = ("_context", "_keys", "_leases", "_locks", "_requests")
+
+    def __init__(self, context: ApplyContext, state: State, keys: Keys, locks: LockQueues) -> None:
+        self._context, self._keys, self._locks = context, keys, locks
+        self._leases, self._requests = state.leases, state.lock_requests
+
+    def renew(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
+        lease_id = command.lease_id
+        ttl_ms = self._renew(lease_id)
+        return LeaseResult(lease_id, ttl_ms, ttl_ms) if ttl_ms else lease_not_found(lease_id)
+
+    def renew_many(self, command: RenewLeases, skipped: Collection[int]) -> RenewalResult:
+        ttls_ms = [SKIPPED if each in skipped else self._renew(each) for each in command.lease_ids]
+        return RenewalResult(tuple(ttls_ms))
+
+    def _renew(self, lease_id: int) -> int:
+        """Renew a lease, and return its TTL, or 0 if the lease does not exist.
+
+        If the lease was created for a lock request, the renewal also confirms that request's grant.
+        """
+        if (request_id := self._requests.own_request(lease_id)) is not None:
+            self._locks.confirm_request(request_id)
+        return self._leases.renew(lease_id, self._context.cluster_time_ms) or 0
+
+    def revoke(self, command: LeaseRevoke) -> RevokeResult | Refused:
+        if command.lease_id not in self._leases:
+            return lease_not_found(command.lease_id)
+        try:
+            return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
+        except Unfinished as rest:
+            rest.then(partial(RevokeResult, command.lease_id))
+            raise
+
+    def release(self, command: Release) -> ReleaseResult | Refused:
+        request_id = self._requests.released_by(command)
+        if request_id is None:
+            return (
+                ReleaseResult(False)
+                if command.key is None
+                else self._locks.release_absent(command.key)
+            )
+        if command.unless_confirmed and self._requests.live(request_id).attach_deadline_ms is None:
+            return ReleaseResult(False)
+        try:
+            self._end_request(
+                request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease
+            )
+        except Unfinished as rest:
+            rest.then(lambda _: ReleaseResult(True))
+            raise
+        return ReleaseResult(True)
+
+    def expire(self) -> None:
+        """Expire overdue leases and lock requests in deadline order, each in its own revision.
+
+        The work per log entry is limited, but at least one always expires. All of them are selected
+        before any is removed, so that a freed lock is never granted to a request that is expiring.
+        """
+        leases, requests = self._due()
+        requests = self._locks.keep_unconfirmed(requests)
+        if not leases and not requests:
+            self._locks.resume_grants()
+            return
+        own = (self._requests.live(request_id) for request_id in requests)
+        self._locks.ending_leases = {record.lease_id for record in own if record.own_lease}
+        self._locks.ending_leases.update(leases)
+        self._locks.ending_requests = frozenset(requests)
+        self._locks.resume_grants()
+        try:
+            self._expire(leases, requests)
+        except Unfinished as rest:  # a large lease expires alone, as it exceeds the work limit
+            rest.then(lambda _: self._end_expiry())
+            raise
+        self._end_expiry()
+
+    def _expire(self, leases: list[int], requests: list[int]) -> None:
+        for lease_id in leases:
+            self._end_lease(lease_id, Cause.EXPIRED)
+        for request_id in requests:
+            record = self._requests.table.get(request_id)
+            if record is not None:  # revoking a lease above may already have removed the request
+                waited = record.deadline_ms == record.wait_deadline_ms
+                ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
+                self._end_request(request_id, ending, Cause.EXPIRED)
+
+    def _end_expiry(self) -> None:
+        self._locks.ending_leases, self._locks.ending_requests = set(), frozenset()
+
+    def _due(self) -> tuple[list[int], list[int]]:
+        limits, now_ms = self._context.limits, self._context.cluster_time_ms
+        left = limits.touched_entries
+        leases: list[int] = []
+        for lease_id in islice(self._leases.due(now_ms), limits.expiries_per_entry):
+            size = self._lease_work(lease_id)
+            if size > left and leases:
+                break
+            left -= size
+            leases.append(lease_id)
+        requests: list[int] = []
+        for request_id in islice(self._requests.due(now_ms), limits.expiries_per_entry):
+            record = self._requests.live(request_id)
+            size = PLACE_ENTRIES + len(record.names)
+            if record.own_lease:
+                size = self._lease_work(record.lease_id)
+            if size > left and (leases or requests):
+                break
+            left -= size
+            requests.append(request_id)
+        return leases, requests
+
+    def _lease_work(self, lease_id: int) -> int:
+        return self._leases.key_count(lease_id) + self._requests.work_of(lease_id)
+
+    def _end_lease(self, lease_id: int, cause: Cause) -> int:
+        """Remove a lease with its keys and lock requests in one revision; return the key count."""
+        self._pause_if_large(lease_id, cause)
+        self._leave_locks(lease_id, cause)
+        is_etcd = self._leases.live(lease_id).is_etcd
+        keys = self._leases.end(lease_id)
+        remove = self._keys.keyspace.remove
+        events = [Event(key, None, remove(key), cause) for key in keys]
+        self._locks.settle()
+        changes_locks = (
+            self._locks.changes and self._locks.changes[-1].revision > self._context.revision
+        )
+        if events or changes_locks or not is_etcd:
+            self._keys.end_revision(self._context.revision + 1, events)
+        return len(keys)
+
+    def _leave_locks(self, lease_id: int, cause: Cause) -> None:
+        ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
+        for request_id in self._requests.of_lease(lease_id):
+            self._locks.leave(request_id, ending)
+
+    def _pause_if_large(
+        self, lease_id: int, cause: Cause, first: tuple[int, Ending] | None = None
+    ) -> None:
+        """If a lease has too many keys to delete at once, raise `Unfinished` to end it in steps.
+
+        `first` names a lock request that must end before the lease does, and the reason why it
+        ends.
+        """
+        is_large = self._leases.key_count(lease_id) > self._context.limits.touched_entries
+        if is_large and self._context.version >= LARGE_COMMANDS_SINCE:
+            removal = self._keys.removal(cause)
+            raise Unfinished(removal, self._end_large_lease(lease_id, removal, first))
+
+    def _end_large_lease(
+        self, lease_id: int, removal: Removal, first: tuple[int, Ending] | None
+    ) -> Steps[int]:
+        deleted = removal.deleted
+        yield from removal.collect(self._leases.in_order(lease_id), self._keys.quotas)
+        events = CommandEvents(deleted, (), [range(len(deleted.keys))])
+        revision = yield from self._keys.remove_large(removal, events)
+        if first is not None:
+            self._locks.leave(*first)
+        self._leave_locks(lease_id, deleted.cause)
+        self._leases.end(lease_id)
+        self._locks.settle()
+        self._keys.end_large_revision(revision)
+        return len(events)
+
+    def _end_request(
+        self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
+    ) -> None:
+        """Remove a lock request. If the client never received the lock, also revoke any lease that
+        was created for the request.
+        """
+        record = self._requests.live(request_id)
+        unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
+        if with_lease or unused:
+            self._pause_if_large(record.lease_id, cause, (request_id, ending))
+            self._locks.leave(request_id, ending)
+            self._end_lease(record.lease_id, cause)
+            return
+        self._locks.leave(request_id, ending)
+        self._locks.settle()
+        self._context.revision += 1

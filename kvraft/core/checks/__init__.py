@@ -1,0 +1,1 @@
+"""Checks of requests, rights and configurations that do not read the state."""

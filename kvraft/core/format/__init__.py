@@ -1,0 +1,1 @@
+"""Commands, results and conditions: their types, limits and binary encoding."""

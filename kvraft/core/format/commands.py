@@ -1,0 +1,1037 @@
+"""The commands of the replicated log, and their binary encoding.
+
+A log entry holds a timestamp and a batch of commands. To add a command, define its class and add
+its encoding to `_LAYOUTS`. Then add the class to each union that applies:
+- `Mutation`, if it can carry a request ID.
+- `Operation`, if it can be part of a transaction.
+- `BareCommand`, if it can be sent without a `Request` wrapper.
+
+Each command also needs a rule in `authorization`. The commands of etcd's API are in
+`etcd_commands`, and those for users, roles and quotas in `access_commands`.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import field
+from enum import IntEnum
+from functools import lru_cache, partial
+from hashlib import blake2b
+from struct import Struct
+from struct import error as struct_error
+from typing import Any, ClassVar, get_args
+
+from kvraft.core.format.access_commands import (
+    ACCESS_LAYOUTS,
+    CALLER,
+    LIFE_CYCLE_LAYOUTS,
+    AccessCommand,
+    Caller,
+    ChangeRole,
+    LoginCommand,
+    SetRole,
+    Verb,
+)
+from kvraft.core.format.conditions import OPERAND, Condition, encode_condition, read_condition
+from kvraft.core.format.etcd_commands import ETCD_LAYOUTS, EtcdCommand
+from kvraft.core.format.layouts import (
+    BYTES_8,
+    BYTES_16,
+    BYTES_32,
+    FLAG,
+    I64,
+    INT64,
+    REST,
+    TEXT_8,
+    TEXT_16,
+    U8,
+    U16,
+    U32,
+    UINT16,
+    CodecError,
+    Form,
+    Reader,
+    UnknownCommandError,
+    constant,
+    framed,
+    layout,
+    many,
+    one_of,
+    tagged,
+    value,
+)
+from kvraft.core.format.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
+from kvraft.core.format.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
+from kvraft.core.format.reasons import Reason as Reason  # noqa: PLC0414 - exported
+from kvraft.core.format.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
+
+# -- The actions of an `Update`, applied atomically and in order
+# Each action is a pure function from a key's old value (None if absent) to its new value. An
+# overflow, a wrong type or an oversized result is returned as a `Refused` error, never raised.
+
+
+class ActionKind(IntEnum):
+    SET = 1
+    """Replaces the value with the operand, which is a byte string."""
+    DELETE = 2
+    """Takes no operand."""
+    ADD = 3
+    """Adds an int64 to the value; an absent key counts as 0. An overflow is rejected."""
+    MIN = 4
+    """Keeps the smaller of the value and an int64 operand; an absent key is set to the operand."""
+    MAX = 5
+    """Keeps the larger of the value and an int64 operand."""
+    APPEND = 6
+    """Appends the operand, which is a byte string, to the value."""
+    SET_IF_ABSENT = 7
+    """Writes the operand, which is a byte string, only if the key is absent."""
+    JSON_SET = 8
+    """Sets `pointer` to the operand, which is JSON text. The parent element must exist; an absent
+    key counts as an empty object.
+    """
+    JSON_ADD = 9
+    """Adds an int or float to the number at `pointer`; a missing member counts as 0."""
+    JSON_REMOVE = 10
+    """Removes the JSON element at `pointer`, if it exists. This action takes no operand."""
+
+
+@value
+class Action:
+    kind: ActionKind
+    operand: bytes | int | float | None = None
+    pointer: str = ""
+
+
+# -- Commands
+
+
+EMPTY_SLOT = 0
+"""Placeholder for the ID of a member's data directory (its disk ID) while that ID is unknown."""
+
+
+@value
+class Put:
+    """Write a key; its lease is replaced unless `keep_lease` is set."""
+
+    key: bytes
+    value: bytes
+    lease_id: int | None = None
+    ttl_ms: int | None = None
+    keep_lease: bool = False
+    return_previous: bool = False
+
+
+@value
+class Delete:
+    """Delete one key. Deleting an absent key is not an error and creates no revision."""
+
+    key: bytes
+    return_previous: bool = False
+
+
+@value
+class DeleteRange:
+    """Delete all keys with start <= key < end in one revision; `end=None` means no upper bound."""
+
+    start: bytes
+    end: bytes | None
+
+
+@value
+class Expect:
+    """The expected state of a key in a compare-and-set. Every field that is set must match."""
+
+    absent: bool = False
+    value: bytes | None = None
+    version: int | None = None
+    mod_revision: int | None = None
+    create_revision: int | None = None
+
+
+ABSENT = Expect(absent=True)
+
+
+@value
+class CompareAndSet:
+    """Write a key if its current entry matches `expect`."""
+
+    key: bytes
+    value: bytes
+    expect: Expect
+    lease_id: int | None = None
+    ttl_ms: int | None = None
+    keep_lease: bool = False
+
+
+@value
+class Update:
+    """Apply actions to one key atomically. The key keeps its lease unless a new lease is given."""
+
+    key: bytes
+    actions: tuple[Action, ...]
+    lease_id: int | None = None
+    ttl_ms: int | None = None
+    keeps_lease: ClassVar[bool] = True
+
+
+@value
+class DetachingUpdate(Update):
+    """An update that also detaches the key from its lease, even if no action changes the value."""
+
+    keeps_lease: ClassVar[bool] = False
+
+
+@value
+class Get:
+    """Read one key inside a transaction, including the transaction's earlier writes."""
+
+    key: bytes
+
+
+@value
+class GetRange:
+    """Read start <= key < end inside a transaction, at most `limit` entries."""
+
+    start: bytes
+    end: bytes | None
+    limit: int
+    keys_only: bool = False
+
+
+@value
+class Txn:
+    """A transaction: run the `then` operations if the condition is true or absent, else `orelse`.
+
+    All writes share one revision. If any operation is rejected, none is applied. Transactions can
+    be nested one level deep.
+    """
+
+    condition: Condition | None
+    then: tuple["Operation", ...]
+    orelse: tuple["Operation", ...] = ()
+
+
+Operation = Put | Delete | DeleteRange | Update | DetachingUpdate | Get | GetRange | Txn
+
+
+@value
+class LeaseGrant:
+    """Grant a lease. If `lease_id` is None, the store chooses the ID."""
+
+    ttl_ms: int
+    lease_id: int | None = None
+
+
+@value
+class LeaseKeepAlive:
+    """Renew a lease, so that it expires one TTL after the current cluster time."""
+
+    lease_id: int
+
+
+@value
+class RenewLeases:
+    """Renew several leases, each as by `LeaseKeepAlive`. Nodes merge keepalives into this command.
+
+    With access control on, or in a dry run, the command skips each lease that the caller may not
+    renew, and each lease whose keys exceed what is left of `RENEWAL_CHECKED_KEYS`.
+    """
+
+    lease_ids: tuple[int, ...]
+
+
+@value
+class LeaseRevoke:
+    """Revoke a lease and delete its keys in one revision."""
+
+    lease_id: int
+
+
+@value
+class SetInvariant:
+    """Constrain all future values of a key or, with `is_prefix`, of all keys under a prefix.
+
+    `minimum` and `maximum` apply to int64 values.
+    """
+
+    key: bytes
+    is_prefix: bool
+    minimum: int | None = None
+    maximum: int | None = None
+    immutable: bool = False
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether the command sets no constraint and therefore removes the invariant."""
+        return self.minimum is None and self.maximum is None and not self.immutable
+
+
+class LockMode(IntEnum):
+    """How a lock is shared. A lock in use as a semaphore (COUNTED) accepts no other mode."""
+
+    EXCLUSIVE = 1
+    SHARED = 2
+    """A read lock: it can have several holders, but never overtakes a waiting exclusive request."""
+    COUNTED = 3
+    """A semaphore with up to `capacity` holders; all requests must specify the same capacity."""
+
+
+@value
+class Acquire:
+    """Request one or more locks, which are granted atomically, each with a fencing token.
+
+    The client chooses `key` as a unique ID. A retry with that key returns the request's state.
+    """
+
+    key: bytes
+    names: tuple[bytes, ...]
+    """Lock names, sorted and distinct. Only exclusive mode allows more than one name."""
+    mode: LockMode = LockMode.EXCLUSIVE
+    capacity: int = 1
+    lease_id: int | None = None
+    ttl_ms: int | None = None
+    """If set, a lease with this TTL is created for the lock. It is revoked if acquisition fails."""
+    owner: bytes = b""
+    """ID of the task that takes the lock, used for deadlock detection; empty if unknown."""
+    wait_ms: int | None = None
+    """Maximum wait for the lock. With 0 a busy lock fails at once; None waits indefinitely."""
+    max_hold_ms: int | None = None
+    """A lock that is held longer than this is reported to operators, but is not released."""
+
+
+@value
+class Attach:
+    """A keepalive for queued lock requests. Without keepalives, a queued request expires."""
+
+    places: tuple[int, ...]
+
+
+@value
+class Confirm:
+    """Confirm that the client has received a lock grant. Unconfirmed grants are revoked."""
+
+    key: bytes
+
+
+@value
+class Fence:
+    """A lock name and a fencing token, which is valid only while its holder has the lock."""
+
+    lock: bytes
+    token: int
+
+
+@value
+class Release:
+    """Release a lock or cancel a queued lock request, given the request's key or a fencing token.
+
+    With `end_lease`, the lock's lease is revoked too. With `unless_confirmed`, the lock is kept if
+    its client has confirmed the grant. Nodes set that flag when a client disconnects.
+    """
+
+    key: bytes | None = None
+    fence: Fence | None = None
+    end_lease: bool = False
+    unless_confirmed: bool = False
+
+
+@value
+class GuardPrefix:
+    """Allow only the exclusive holder of a lock to modify keys under a prefix.
+
+    `lock` is the lock's name. With `per_key`, each key instead requires the lock whose name equals
+    that key.
+    """
+
+    prefix: bytes
+    lock: bytes | None = None
+    per_key: bool = False
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether this command removes a prefix's lock requirement instead of setting one."""
+        return self.lock is None and not self.per_key
+
+
+@value
+class SessionOpen:
+    """Open a session. Session IDs are never reused."""
+
+
+@value
+class SessionClose:
+    """Close a session and discard the stored results of its mutations."""
+
+    session_id: int
+
+
+@value
+class SessionRequestId:
+    """Identifies a mutation by session and sequence number, so that retries are deduplicated."""
+
+    session_id: int
+    sequence: int
+    first_unacked: int
+
+
+@value
+class KeyRequestId:
+    """An idempotency key, remembered for `key_retention_ms` after its mutation completes."""
+
+    key: bytes
+
+
+RequestId = SessionRequestId | KeyRequestId
+
+
+@value
+class Resolve:
+    """Look up the result of an earlier request. If it has not been applied, it never will be."""
+
+    identity: RequestId
+
+
+@value
+class Member:
+    """A cluster member, with the ID of the only data directory that may vote under its name."""
+
+    name: str
+    disk_id: int
+    command_version: int = FIRST_VERSION
+
+
+@value
+class Bootstrap:
+    """Set the cluster's ID, members and limits. Only the first Bootstrap has an effect."""
+
+    cluster_id: int
+    members: tuple[Member, ...]
+    limits: ApplyLimits
+
+
+@value
+class MemberDisk:
+    """Record a new data directory ID for a member, for example after its disk was replaced."""
+
+    member: Member
+
+
+@value
+class Peer:
+    """One member in a cluster configuration."""
+
+    name: str
+    address: str = ""
+    """The member's peer address; empty if unknown."""
+    is_learner: bool = False
+    since: int = 0
+    """Applied log index when the member was added. Distinguishes members that reuse a name."""
+
+
+@value
+class Replacement:
+    """An unfinished replacement of the member `old` by the member `new`, which is at `address`."""
+
+    old: str
+    new: str
+    address: str
+    is_forced: bool = False
+    """Whether the member `old` is removed even if it is healthy and another voter is
+    unreachable.
+    """
+
+
+@value
+class Removal:
+    """A former member, remembered to distinguish a repeated removal request from a
+    mistyped name.
+    """
+
+    name: str
+    replaced_by: str = ""
+
+
+@value
+class Configure:
+    """Replace the member list. Always succeeds, because Raft uses a new list before it commits."""
+
+    generation: int
+    """Version of the member list: 0 for the initial list, and increased by one per change."""
+    peers: tuple[Peer, ...]
+    """The members, sorted by name."""
+    replacements: tuple[Replacement, ...] = ()
+    """The replacements that the leader has yet to finish. Needs cluster version 5."""
+    removals: tuple[Removal, ...] = ()
+    """The most recently removed members, oldest first. Needs cluster version 5."""
+    is_forced: bool = False
+    """Whether the leader may remove a healthy voter while another voter is unreachable. The flag is
+    part of a request to the leader, and is never written to the log.
+    """
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether this command needs the encoding that was added in cluster version 5."""
+        return bool(self.replacements or self.removals or self.is_forced)
+
+
+@value
+class HashMarker:
+    """Make every node hash its state at this log index, so that the replicas can be compared."""
+
+    nonce: int
+
+
+@value
+class Upgrade:
+    """Raise the cluster version, starting with the next entry."""
+
+    version: int
+    without: tuple[str, ...] = ()
+    """The absent members that need not support the version. Every other member must support it."""
+
+
+@value
+class NameCluster:
+    """Record the cluster name that all members are configured with. The first name is permanent."""
+
+    name: str
+
+
+@value
+class Limit:
+    """The name and value of one field of `ApplyLimits`."""
+
+    name: str
+    value: int
+
+
+@value
+class SetLimits:
+    """Change limits of a running cluster."""
+
+    limits: tuple[Limit, ...]
+
+
+@value
+class RaiseRevision:
+    """Raise the store's revision to at least `revision`. The skipped revisions have no events."""
+
+    revision: int
+
+
+@value
+class SetDefaults:
+    """Replicate the default limits that the leader has derived from members' settings and
+    memory.
+    """
+
+    history_bytes: int
+
+
+Mutation = (
+    Put
+    | Delete
+    | DeleteRange
+    | CompareAndSet
+    | Update
+    | DetachingUpdate
+    | Txn
+    | LeaseGrant
+    | LeaseRevoke
+    | SetInvariant
+    | GuardPrefix
+    | Release
+    | EtcdCommand
+    | AccessCommand
+    | LoginCommand
+)
+"""The commands that can carry a request ID (to deduplicate retries) and fencing tokens."""
+
+
+@value
+class Request:
+    """A mutation with its optional condition, request ID and fencing tokens."""
+
+    mutation: Mutation
+    condition: Condition | None = None
+    identity: RequestId | None = None
+    fences: tuple[Fence, ...] = ()
+    """The mutation is rejected unless all these fencing tokens are valid when it is applied."""
+    digest: bytes | None = field(default=None, compare=False, repr=False)
+    """Cached hash of the request's content; None until encoding or decoding computes it."""
+
+
+BareCommand = (
+    Mutation
+    | LeaseKeepAlive
+    | RenewLeases
+    | Acquire
+    | Attach
+    | Confirm
+    | SessionOpen
+    | SessionClose
+    | Resolve
+    | Bootstrap
+    | MemberDisk
+    | HashMarker
+    | Upgrade
+    | SetLimits
+    | SetDefaults
+    | NameCluster
+    | RaiseRevision
+    | Configure
+)
+
+
+@value
+class As:
+    """A command together with the authenticated caller that sent it. Needs cluster version 5.
+
+    `authorization` describes the checks that `apply` makes. Only nodes create this wrapper.
+
+    Wrap a command whenever the client has a valid credential, in any access control mode. A command
+    that is in flight when the mode becomes ON then succeeds, whereas an unwrapped command gets
+    UNAUTHENTICATED. A denial is not stored and does not use up the request ID, so the node may wrap
+    a denied command and submit it again. A retry finds its stored result with or without the
+    wrapper.
+    """
+
+    caller: Caller
+    command: BareCommand | Request
+    in_node_session: bool = False
+    """Whether the request ID is from one of the node's own sessions, which serve all users."""
+
+
+Command = BareCommand | Request | As
+
+
+def unwrapped(command: Command) -> BareCommand | Request:
+    """Return a command without its caller."""
+    return command.command if isinstance(command, As) else command
+
+
+@value
+class Entry:
+    """A log entry: zero or more commands, and a timestamp that advances cluster time (or None)."""
+
+    stamp_ms: int | None
+    commands: tuple[Command, ...]
+    unix_ms: int = 0
+    """The leader's wall-clock time, or 0. Needs cluster version 5. Never used to measure
+    durations.
+    """
+
+
+# -- Codecs for the parts of commands
+
+
+_ACTION = layout(Action, kind=one_of(ActionKind), pointer=TEXT_16, operand=OPERAND)
+_EXPECT = layout(
+    Expect,
+    "absent value version mod_revision create_revision",
+    version=INT64,
+    mod_revision=INT64,
+    create_revision=INT64,
+    value=BYTES_32,
+)
+_ABSENT = _EXPECT.encode(ABSENT)
+
+
+def _read_expect(reader: Reader) -> Expect:
+    return ABSENT if reader.accept(_ABSENT) else _EXPECT.read(reader)
+
+
+_IDENTITIES: dict[int, Form[Any]] = {
+    1: layout(SessionRequestId, session_id=INT64, sequence=INT64, first_unacked=INT64),
+    2: layout(KeyRequestId, key=BYTES_8),
+}
+_IDENTITY: Form[RequestId] = tagged("is not a valid request ID", _IDENTITIES)
+_MAYBE_IDENTITY: Form[RequestId | None] = tagged(
+    "is not a valid request ID", {0: constant(None), **_IDENTITIES}
+)
+_FENCE = layout(Fence, lock=BYTES_16, token=INT64)
+FENCES = many(U8, _FENCE)
+NAMES = many(U16, BYTES_16)
+MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
+_PEERS = many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8))
+CONFIGURATION: Form[Configure] = Form(
+    lambda it: INT64.encode(it.generation) + _PEERS.encode(it.peers),
+    lambda reader: Configure(INT64.read(reader), _PEERS.read(reader)),
+    Configure,
+)
+EXTENDED_CONFIGURATION = layout(
+    Configure,
+    generation=INT64,
+    peers=_PEERS,
+    replacements=many(
+        U8, layout(Replacement, is_forced=FLAG, old=TEXT_8, new=TEXT_8, address=TEXT_8)
+    ),
+    removals=many(U8, layout(Removal, name=TEXT_8, replaced_by=TEXT_8)),
+    is_forced=FLAG,
+)
+LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
+"""Codec for the limits that kvraft 0.1 had. Snapshots store limits added later separately."""
+INVARIANT = layout(
+    SetInvariant, "is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST
+)
+GUARD = layout(GuardPrefix, "lock per_key", prefix=BYTES_16, lock=REST)
+
+
+def _read_version(reader: Reader) -> int:
+    version = UINT16.read(reader)
+    if version > NEWEST_VERSION:
+        raise UnknownCommandError(
+            f"the cluster uses version {version}, but this node supports at most {NEWEST_VERSION}"
+        )
+    return version
+
+
+_NODE_NAMES = many(U8, TEXT_8)
+
+
+def _encode_skipped(names: tuple[str, ...]) -> bytes:
+    """Encode an empty list as no bytes, which is the `Upgrade` command of versions 3 and 4."""
+    return _NODE_NAMES.encode(names) if names else b""
+
+
+def _read_skipped(reader: Reader) -> tuple[str, ...]:
+    return _NODE_NAMES.read(reader) if any(reader.ahead()[:1]) else ()
+
+
+# -- Codecs for commands and transaction operations, by type byte
+
+
+_HEAD: dict[str, Form[Any]] = {"lease_id": INT64, "ttl_ms": INT64, "key": BYTES_16}
+_LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request are added below
+    1: layout(Put, "lease_id ttl_ms keep_lease return_previous", **_HEAD, value=REST),
+    2: layout(
+        CompareAndSet,
+        "lease_id ttl_ms keep_lease",
+        **_HEAD,
+        expect=Form(_EXPECT.encode, _read_expect),
+        value=REST,
+    ),
+    3: layout(Delete, return_previous=FLAG, key=REST),
+    4: layout(DeleteRange, "end", start=BYTES_16, end=REST),
+    5: layout(LeaseGrant, "lease_id", lease_id=INT64, ttl_ms=INT64),
+    6: layout(LeaseKeepAlive, lease_id=INT64),
+    7: layout(LeaseRevoke, lease_id=INT64),
+    8: layout(Bootstrap, cluster_id=INT64, members=many(U8, MEMBER), limits=LIMITS),
+    9: layout(MemberDisk, member=MEMBER),
+    10: layout(HashMarker, nonce=INT64),
+    11: layout(Update, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
+    13: INVARIANT,
+    14: layout(SessionOpen),
+    15: layout(SessionClose, session_id=INT64),
+    16: layout(Resolve, identity=_IDENTITY),
+    18: layout(Get, key=REST),
+    19: layout(GetRange, "end keys_only", limit=INT64, start=BYTES_16, end=REST),
+    20: layout(
+        Acquire,
+        "lease_id ttl_ms wait_ms max_hold_ms",
+        mode=one_of(LockMode),
+        capacity=INT64,
+        lease_id=INT64,
+        ttl_ms=INT64,
+        wait_ms=INT64,
+        max_hold_ms=INT64,
+        key=BYTES_8,
+        owner=BYTES_8,
+        names=NAMES,
+    ),
+    21: layout(Attach, places=many(U32, INT64)),
+    22: layout(Confirm, key=REST),
+    23: layout(Release, "key fence end_lease unless_confirmed", key=BYTES_8, fence=_FENCE),
+    24: GUARD,
+    25: layout(
+        Upgrade,
+        version=Form(UINT16.encode, _read_version),
+        without=Form(_encode_skipped, _read_skipped),
+    ),
+    26: layout(SetLimits, limits=many(U8, layout(Limit, name=TEXT_8, value=INT64))),
+    27: layout(NameCluster, name=TEXT_8),
+    28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
+    29: CONFIGURATION,
+    57: layout(RenewLeases, lease_ids=many(U16, INT64)),
+    **ETCD_LAYOUTS,
+    **ACCESS_LAYOUTS,
+    **LIFE_CYCLE_LAYOUTS,
+    55: layout(RaiseRevision, revision=INT64),
+    56: layout(SetDefaults, history_bytes=INT64),
+}
+_EXTENDED_CONFIGURE, _AS = 30, 37
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6, 57: 6}
+_SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
+"""The cluster version that introduced each newer command type. An older node cannot apply them."""
+
+
+# -- Transaction encoding: the condition, then two lists of operations {type u8, length u32, body}
+# A nested transaction cannot contain another transaction, which bounds the recursion depth.
+
+
+def _txn(operations: dict[int, Form[Any]]) -> Form[Txn]:
+    bodies = {kind: framed(U32, form) for kind, form in operations.items()}
+    branch = many(U16, tagged("is not allowed at this position in a transaction", bodies))
+    condition = Form(encode_condition, read_condition)
+    return layout(Txn, condition=condition, then=branch, orelse=branch)
+
+
+_TXN = 12
+_OPERATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Operation)}
+_LAYOUTS[_TXN] = _txn({**_OPERATIONS, _TXN: _txn(_OPERATIONS)})
+
+
+# -- Request encoding: the request ID, then {condition, fences, type u8, body}
+
+
+REQUEST_HASH_BYTES = 16
+"""Size of a request hash. 64 bits would prevent accidental collisions; 128 resist deliberate
+ones.
+"""
+_REQUEST = 17
+_hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
+_PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
+_USUAL = Struct("<B3q2sB")  # fast-path header: a session request with no condition
+_BY_SESSION, _SESSION_BYTES = 1, 25
+_MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
+_MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
+
+
+def request_hash(
+    mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
+) -> bytes:
+    """Hash a request's content, to detect a request ID that is reused for different content."""
+    return _hash(_encode_asked(mutation, condition, fences)).digest()
+
+
+def _encode_asked(
+    mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
+) -> bytes:
+    # The format version is not hashed, so a retry is still recognised after an upgrade.
+    plain = condition is None and not fences  # the common case
+    head = _PLAIN if plain else encode_condition(condition) + FENCES.encode(fences)
+    return head + _MUTATION.encode(mutation)
+
+
+def _read_request(reader: Reader) -> Request:
+    data, start, end = reader.data, reader.offset, reader.end
+    if start + _USUAL.size <= end:  # fast path: a session request without condition or tokens
+        by, session_id, sequence, first_unacked, plain, kind = _USUAL.unpack_from(data, start)
+        if by == _BY_SESSION and plain == _PLAIN and kind in _MUTATIONS:
+            reader.offset = start + _USUAL.size
+            session = SessionRequestId(session_id, sequence, first_unacked)
+            asked = memoryview(data)[start + _SESSION_BYTES : end]
+            return Request(_MUTATIONS[kind].read(reader), None, session, (), _hash(asked).digest())
+    identity = _MAYBE_IDENTITY.read(reader)
+    digest = None if identity is None else _hash(reader.ahead()).digest()
+    condition, fences = read_condition(reader), FENCES.read(reader)
+    return Request(_MUTATION.read(reader), condition, identity, fences, digest)
+
+
+# -- Command encoding: {type u8, version u8, flags u8, body length u32}, then the body
+# Each command has exactly one encoding, so a retry can be recognised by its hash. A released
+# encoding never changes; a new encoding gets a new version number. The flag bits are reserved for
+# future use. A node exits on an unknown version or flag, rather than misread the command.
+
+
+def _read_extended(reader: Reader) -> Configure:
+    command = EXTENDED_CONFIGURATION.read(reader)
+    if not command.is_extended:
+        raise CodecError(f"{reader.subject}: a plain member list has the extended encoding")
+    return command
+
+
+_CACHED_CALLERS = 4_096
+_CALLER_BYTES = 10  # the flag, the credential ID and the size of the user's name
+
+
+@lru_cache(_CACHED_CALLERS)
+def _encode_caller(caller: Caller, in_node_session: bool) -> bytes:  # noqa: FBT001 - a keyword would slow the cache
+    return FLAG.encode(in_node_session) + CALLER.encode(caller)
+
+
+@lru_cache(_CACHED_CALLERS)
+def _decode_caller(data: bytes) -> tuple[bool, Caller]:
+    reader = Reader(data, "caller")
+    return FLAG.read(reader), CALLER.read(reader)
+
+
+def _read_as(reader: Reader) -> As:
+    data, start = reader.data, reader.offset
+    end = start + _CALLER_BYTES
+    if end > reader.end or (end := end + data[end - 1]) >= reader.end:
+        raise reader.short(end + 1 - start)
+    if data[end] == _AS:
+        raise CodecError(f"{reader.subject}: a command has two callers")
+    reader.offset = end
+    in_node_session, caller = _decode_caller(data[start:end])
+    command: Any = read_command(reader)
+    return As(caller, command, in_node_session)
+
+
+_FRAME = Struct("<BBBI")
+_ENCODERS = {
+    form.kind: (kind, form.encode)
+    for kind, form in _LAYOUTS.items()
+    if form.kind in get_args(Command)
+}
+_READERS = {
+    kind: (_LAYOUTS[kind].read, re.sub("(?<!^)(?=[A-Z])", "_", of.__name__).lower())
+    for of, (kind, _) in _ENCODERS.items()
+} | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
+"""The decoder of each command type, and the command's name for error messages."""
+_READERS[_AS] = (_read_as, "caller")
+
+
+_TYPES = {form.kind: kind for kind, form in _LAYOUTS.items()}
+
+
+def version_of(command: Command | Operation) -> int:
+    """Return the minimum cluster version needed by a command and its nested operations."""
+    if isinstance(command, Request):
+        return version_of(command.mutation)
+    if isinstance(command, As):
+        return max(_SINCE[_AS], version_of(command.command))
+    if isinstance(command, SetLimits):
+        return max([_SINCE[26], *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
+    if isinstance(command, Configure) and (command.replacements or command.removals):
+        return _SINCE[_EXTENDED_CONFIGURE]
+    if isinstance(command, SetRole | ChangeRole):
+        grants = command.grants if isinstance(command, SetRole) else command.grant + command.revoke
+        if any(grant.verb is Verb.BACKUP for grant in grants):
+            return LIFE_CYCLES_SINCE
+    inner = (*command.then, *command.orelse) if isinstance(command, Txn) else ()
+    return max((_SINCE.get(_TYPES[command.__class__], FIRST_VERSION), *map(version_of, inner)))
+
+
+def encode_command(command: Command) -> bytes:
+    """Encode a command. Raises CodecError if a number or length is out of range."""
+    return encode_known(command)[0]
+
+
+def encode_known(command: Command) -> tuple[bytes, Command]:
+    """Return a command's encoding, and the command with its request hash filled in.
+
+    The leader can use the returned command directly, instead of decoding the bytes.
+    """
+    try:
+        if command.__class__ is As:
+            caller, in_node_session = command.caller, command.in_node_session
+            body, known = encode_known(command.command)
+            body = _encode_caller(caller, in_node_session) + body
+            wrapper = As(caller, known, in_node_session)  # type: ignore[arg-type]  # not wrapped
+            return _FRAME.pack(_AS, _SINCE[_AS], 0, len(body)) + body, wrapper
+        if isinstance(command, Request):
+            mutation, condition, fences = command.mutation, command.condition, command.fences
+            asked, identity = _encode_asked(mutation, condition, fences), command.identity
+            kind, head, body = _REQUEST, _MAYBE_IDENTITY.encode(identity), asked
+            if identity is not None and command.digest is None:
+                command = Request(mutation, condition, identity, fences, _hash(asked).digest())
+        elif isinstance(command, Configure) and command.is_extended:
+            kind, head, body = _EXTENDED_CONFIGURE, b"", EXTENDED_CONFIGURATION.encode(command)
+        else:
+            assert command.__class__ in _ENCODERS, f"{command!r} is not a command"
+            kind, encode = _ENCODERS[command.__class__]
+            head, body = b"", encode(command)
+        frame = _FRAME.pack(kind, _SINCE.get(kind, FIRST_VERSION), 0, len(head) + len(body))
+        return b"".join((frame, head, body)), command
+    except (struct_error, UnicodeEncodeError) as error:
+        raise CodecError(f"cannot encode the {type(command).__name__} command: {error}") from error
+
+
+def decode_command(data: bytes) -> Command:
+    """Decode a command. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
+    reader = Reader(data, "command")
+    command = read_command(reader)
+    reader.finish()
+    return command
+
+
+def read_command(reader: Reader) -> Command:
+    kind, version, flags, size = reader.unpack(_FRAME)
+    known = _READERS.get(kind)
+    if known is None or version > NEWEST_VERSION or flags:
+        needed = max(version, NEWEST_VERSION + 1)
+        raise UnknownCommandError(
+            f"cannot decode a command (type {kind}, version {version}, flags {flags:#04x}): it"
+            f" needs version {needed}, but this node supports at most {NEWEST_VERSION}"
+        )
+    if version != _SINCE.get(kind, FIRST_VERSION):
+        raise CodecError(f"command type {kind} has version {version}, which was never released")
+    read, subject = known
+    body = reader.part(size, subject)
+    command: Command = read(body)
+    if body.offset != body.end:
+        body.finish()
+    return command
+
+
+# -- Log entry encoding: {version u8, flags u8, timestamp i64, count u32}, then the commands
+# If a flag says so, the wall-clock time (i64) precedes the commands.
+# Malformed input raises only CodecError, or UnknownCommandError if it needs a newer kvraft.
+
+
+ENTRY_VERSION = 2
+"""Version of the log entry format. It must also change if the meaning of an entry changes."""
+_HEADER = Struct("<BBqI")
+_STAMPED, _REBINDS, _DATED = 1, 2, 4  # the other flag bits are reserved for future versions
+
+
+def encode_entry(entry: Entry) -> bytes:
+    """Encode an entry. Raises CodecError if a number or length is out of range."""
+    commands = [encode_command(command) for command in entry.commands]
+    return assemble_entry(
+        entry.stamp_ms, commands, rebinds=rebinds(entry.commands), unix_ms=entry.unix_ms
+    )
+
+
+_REBINDING = frozenset({MemberDisk, Configure})
+
+
+def rebinds(commands: Iterable[Command]) -> bool:
+    """Return whether any of these commands changes the member list or a member's disk ID."""
+    return not _REBINDING.isdisjoint(map(type, commands))
+
+
+def assemble_entry(
+    stamp_ms: int | None, commands: Sequence[bytes], *, rebinds: bool = False, unix_ms: int = 0
+) -> bytes:
+    flags = (0 if stamp_ms is None else _STAMPED) | (_REBINDS if rebinds else 0)
+    flags, date = (flags | _DATED, I64.pack(unix_ms)) if unix_ms else (flags, b"")
+    head = _HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands))
+    return b"".join((head, date, *commands))
+
+
+def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
+    """Return the data directory IDs and the member list that a log entry sets, or None."""
+    if len(payload) < _HEADER.size or not payload[1] & _REBINDS:
+        return None
+    commands = decode_entry(bytes(payload)).commands
+    members = [command.member for command in commands if isinstance(command, MemberDisk)]
+    lists = [command.peers for command in commands if isinstance(command, Configure)]
+    return {member.name: member.disk_id for member in members}, lists[-1] if lists else ()
+
+
+def decode_entry(data: bytes) -> Entry:
+    """Decode an entry. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
+    reader = Reader(data, "entry")
+    version, flags, stamp_ms, count = reader.unpack(_HEADER)
+    if version > ENTRY_VERSION or flags > _STAMPED | _REBINDS | _DATED:
+        raise UnknownCommandError(
+            f"cannot decode a log entry (version {version}, flags {flags:#04x}): it needs version"
+            f" {max(version, ENTRY_VERSION + 1)}, but this node supports at most {ENTRY_VERSION}"
+        )
+    if version < ENTRY_VERSION:
+        raise CodecError(
+            f"this kvraft cannot use the log, which has entries of version {version}: save a backup"
+            " with the kvraft that wrote it, then start a new cluster with --restore"
+        )
+    if stamp_ms and not flags & _STAMPED:
+        raise CodecError(f"corrupt log entry: it has timestamp {stamp_ms} but no timestamp flag")
+    unix_ms = reader.number(I64) if flags & _DATED else 0
+    if flags & _DATED and not unix_ms:
+        raise CodecError("corrupt log entry: it has the flag for a wall-clock time, but no time")
+    commands = tuple([read_command(reader) for _ in range(count)])
+    reader.finish()
+    if rebinds(commands) is not bool(flags & _REBINDS):
+        raise CodecError(f"corrupt log entry: its flags {flags:#04x} do not match its commands")
+    return Entry(stamp_ms if flags & _STAMPED else None, commands, unix_ms)

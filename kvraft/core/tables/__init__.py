@@ -1,0 +1,1 @@
+"""The data structures of the replicated state, and the queries on them."""

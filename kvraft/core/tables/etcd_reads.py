@@ -1,0 +1,213 @@
+"""Reads key ranges at a past revision, and the data of etcd replies that results do not hold.
+
+These reads take the present keys and undo the later events. A reply to a command can therefore be
+completed on any node that has applied the command, as long as the history holds the events from the
+command on. That fails in only these cases:
+
+- The events of the command and of later commands exceed three quarters of `history_bytes`. The
+  command's own events take at most half of that limit.
+- The command is older than both `history_revisions` and `history_ms`.
+- An `EtcdRange` names a past revision that left the history after the command checked it.
+
+A `Compact` command never affects a read that has begun, or the reply to an earlier command.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple, cast
+
+from sortedcontainers import SortedSet
+
+from kvraft.core.format.commands import Reason
+from kvraft.core.format.etcd_commands import EtcdOperation, EtcdRange, EtcdTxn, EtcdWrite, bounds
+from kvraft.core.format.limits import PAGE_READ_KEYS, RANGE_READ_EVENTS, RANGE_READ_KEYS
+from kvraft.core.format.results import EtcdResult, KeyValue, Page, Refused
+from kvraft.core.tables.history import History, HistoryPoint
+from kvraft.core.tables.keyspace import Keyspace, Record
+
+Row = tuple[bytes, Record]
+"""A key and its record: value, create_revision, mod_revision, version and lease_id."""
+
+
+def refuse_revision(revision: int, history: History, present: int) -> Refused | None:
+    """Return an error if etcd's API cannot read at a revision. The revision 0 means the present."""
+    if revision > present:
+        return future(revision, present)
+    oldest = max(history.floor, history.compacted_revision)
+    if revision == 0 or revision >= (oldest if revision > 0 else history.floor):
+        return None
+    return Refused(Reason.COMPACTED, f"revision {revision} is compacted, the oldest is {oldest}")
+
+
+def future(revision: int, present: int) -> Refused:
+    return Refused(Reason.FUTURE, f"revision {revision} is above the store's revision {present}")
+
+
+# -- The operations that a command ran
+
+
+class Step(NamedTuple):
+    """One operation that an etcd command executed, such as a put inside a transaction."""
+
+    operation: EtcdOperation
+    outcome: int
+    """The operation's entry in `EtcdResult.outcomes`, such as its number of deleted keys."""
+    point: HistoryPoint
+    """The state that the operation saw. For an `EtcdRange`, pass it to `RangeRead`."""
+    revision: int
+    """The store's revision just after the operation. etcd reports it in the header of the
+    operation's own response. For a transaction, this is the revision before its operations.
+    """
+
+
+def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
+    """Yield the operations that ran, in order. Each transaction precedes its own operations."""
+    base = result.revision - (result.changed > 0)
+    events = 0
+    pending: list[EtcdOperation] = [command]
+    for outcome in result.outcomes:
+        operation = pending.pop()
+        point = HistoryPoint(base, events)
+        if isinstance(operation, EtcdTxn):
+            pending += reversed(operation.success if outcome else operation.failure)
+        elif not isinstance(operation, EtcdRange):
+            events += outcome
+        elif operation.revision > 0:
+            point = HistoryPoint(operation.revision)
+        yield Step(operation, outcome, point, base + (events > 0))
+
+
+# -- Ranges
+
+
+class RangeRead:
+    """Reads a key range as it was at one point in the history, in ascending key order.
+
+    Call it through `StateMachine.read_range`.
+
+    Between two calls, the state may change or be replaced by a snapshot. The work is proportional
+    to the keys that are returned and the events since the point, but not to the size of the range.
+    """
+
+    __slots__ = ("_before", "_end", "_gone", "_lost", "_seen", "_start", "count", "is_done")
+
+    def __init__(self, key: bytes, range_end: bytes, point: HistoryPoint) -> None:
+        """`key` and `range_end` use etcd's notation. The state must have reached `point`."""
+        self.count: int | None = None
+        """The number of keys in the whole range. It is known before any row is returned."""
+        self.is_done = False
+        """Whether all rows have been returned."""
+        self._start, self._end = bounds(key, range_end)  # the part that is still to be read
+        self._seen = point  # the events up to here are reflected in the fields below
+        self._before: dict[bytes, Record | None] = {}  # the old records of changed keys
+        self._gone: SortedSet | None = None  # the keys that were deleted since the point
+        self._lost = 0  # deletions minus creations since the point
+
+    def read(self, history: History, live: Keyspace, present: int, limit: int) -> list[Row] | None:
+        """Return the next rows. See `StateMachine.read_range`."""
+        assert self._seen.revision <= present, "the state has not reached the point"
+        if self.is_done:
+            return []
+        if self._seen.revision < present and not self._is_unchanged_key(live):
+            if self._seen.revision < history.compacted_revision:
+                return None
+            self._undo(history, present)
+            if self._seen.revision < present:
+                return []
+        if self.count is None:
+            self.count = live.count(self._start, self._end) + self._lost
+        return self._rows(live, limit) if limit else []
+
+    def _is_unchanged_key(self, live: Keyspace) -> bool:
+        """Return whether the range is one existing key with no more events to undo."""
+        record = live.get(self._start)
+        is_old = record is not None and record[2] <= self._seen.revision
+        return is_old and self._end == self._start + b"\0"
+
+    def _undo(self, history: History, present: int) -> None:
+        """Read the next batch of later events, and save the earlier records of the range's keys."""
+        start, end, before = self._start, self._end, self._before
+        events, last = history.since(self._seen, RANGE_READ_EVENTS, (start, end))
+        gone = []
+        for key, old, new in events:
+            if start <= key and (end is None or key < end):
+                self._lost += (new is None) - (old is None)
+                if before.setdefault(key, old) is not None and new is None:
+                    gone.append(key)
+        if gone:
+            self._gone = self._gone or SortedSet()
+            self._gone.update(gone)
+        self._seen = last or HistoryPoint(present)
+
+    def _rows(self, live: Keyspace, limit: int) -> list[Row]:
+        keys = list(islice(live.between(self._start, self._end), limit + 1))
+        if self._gone:
+            keys += islice(self._gone.irange(self._start), limit + 1)
+            keys = sorted(dict.fromkeys(keys))[: limit + 1]
+        if len(keys) > limit:
+            self._start = keys.pop()
+        else:
+            self.is_done = True
+        before, get = self._before, live.get
+        if not before:
+            return cast("list[Row]", list(zip(keys, map(get, keys), strict=True)))
+        found = [(key, before[key] if key in before else get(key)) for key in keys]
+        return [(key, record) for key, record in found if record is not None]
+
+
+class PageRead:
+    """Reads one page of kvraft's own API at a past revision, through `StateMachine.read_past`.
+
+    A `RangeRead` undoes all events of its range before it returns a row, which is slow for a large
+    range. This class therefore splits the range into windows, and reads them one at a time. The
+    first window covers only as many currently existing keys as the page needs.
+    """
+
+    def __init__(
+        self,
+        start: bytes,
+        end: bytes | None,
+        revision: int,
+        *,
+        limit: int,
+        max_bytes: int,
+        keys_only: bool = False,
+    ) -> None:
+        assert limit >= 1, limit
+        self.entries: list[KeyValue] = []
+        self.more = False
+        self.size = 0
+        self._point, self._end = HistoryPoint(revision), end
+        self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
+        self._window: RangeRead | None = None
+        self._window_keys = limit + 1
+        self._rest: bytes | None = start
+        """The start of the next window; None if no window follows."""
+
+    def read(self, history: History, live: Keyspace, present: int) -> bool:
+        """Do a bounded step, and return whether the page is complete.
+
+        The revision must not have been compacted.
+        """
+        if self._window is None or self._window.is_done:
+            start, end = self._rest, self._end
+            if start is None or (end is not None and end <= max(start, b"\0")):  # no key is empty
+                return True
+            self._rest = next(islice(live.between(start, end), self._window_keys, None), None)
+            self._window = RangeRead(start, self._rest or end or b"\0", self._point)
+            self._window_keys = min(2 * self._window_keys, RANGE_READ_KEYS)
+        entries = self.entries
+        wanted = min(self._limit + 1 - len(entries), PAGE_READ_KEYS)
+        rows = self._window.read(history, live, present, wanted)
+        assert rows is not None, "the revision is retained"
+        for key, record in rows:
+            value = b"" if self._keys_only else record[0]
+            self.size += len(key) + len(value)
+            if entries and (len(entries) == self._limit or self.size > self._max_bytes):
+                self.more = True
+                return True
+            entries.append(KeyValue(key, value, *record[1:]))
+        return self._window.is_done and self._rest is None
+
+    def page(self) -> Page:
+        return Page(tuple(self.entries), self.more)

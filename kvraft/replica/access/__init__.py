@@ -1,0 +1,1 @@
+"""Access control outside the state machine: credentials, and when a node may serve."""

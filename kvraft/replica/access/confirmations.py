@@ -1,0 +1,83 @@
+"""Tracks which members enforce access control.
+
+A lagging member may not have applied the switch yet, and may still serve unauthenticated clients.
+"""
+
+from typing import Final
+
+from kvraft.consensus.interface import Consensus, Hello
+from kvraft.core.format.access_commands import Mode
+from kvraft.core.machine import StateMachine
+from kvraft.replica.writes.forwarding import Enforcing, encode
+
+SINCE_VERSION: Final = 6
+"""The first version whose nodes tell their peers that they enforce access control."""
+
+
+class Confirmations:
+    """Exchanges `Enforcing` messages, with which members confirm that access control is on.
+
+    Members send them when access control is switched on, and then once per second.
+    """
+
+    def __init__(self, consensus: Consensus, name: str, *, requires_access: bool) -> None:
+        self._consensus, self._name, self._requires_access = consensus, name, requires_access
+        self._newest: dict[str, Enforcing] = {}
+        self.saw_switch = False
+        """Whether this process was up to date when access control was last switched on."""
+
+    def tell(self, machine: StateMachine) -> None:
+        """Tell the peers that this node enforces access control, if it is on.
+
+        The mode must already be saved on disk (in the serving floor), so that it survives a crash.
+        """
+        if machine.access.mode is not Mode.ON:
+            return
+        message = encode(Enforcing(machine.index, self._requires_access))
+        for peer, hello in self._consensus.known_peers().items():
+            if peer != self._name and _confirms(hello):
+                self._consensus.send_to_peer(peer, message)
+
+    def take(self, peer: str, message: Enforcing) -> None:
+        self._newest[peer] = message
+
+    def unconfirmed(self, machine: StateMachine, mode_index: int) -> list[str]:
+        """Return the members that have not confirmed that they enforce access control.
+
+        `mode_index` is the log index at which access control was switched on. A member that was
+        added later needs no confirmation, because it serves nothing until it has caught up. A
+        member of an older release cannot confirm. It is listed only if this process saw the switch,
+        so that a rolling upgrade with access control already on causes no warning.
+        """
+        if machine.access.mode is not Mode.ON:
+            return []
+        hellos, added = self._consensus.known_peers(), _added_since(machine, mode_index)
+        # The engine drops a member when it appends the removal, which may never be committed.
+        members = self._peers() | {peer.name for peer in machine.configuration.peers}
+        return sorted(
+            name
+            for name in members - added - {self._name}
+            if name not in self._newest or self._newest[name].index < mode_index
+            if self.saw_switch or name not in hellos or _confirms(hellos[name])
+        )
+
+    def requiring(self) -> list[str]:
+        """Return the members that last ran with `--require-access-control`, this node included."""
+        hellos = self._consensus.known_peers()
+        found = [
+            name
+            for name in self._peers() & self._newest.keys()
+            if self._newest[name].is_required and name in hellos and _confirms(hellos[name])
+        ]
+        return sorted([*found, self._name] if self._requires_access else found)
+
+    def _peers(self) -> set[str]:
+        return {peer.name for peer in self._consensus.status().peers}
+
+
+def _confirms(hello: Hello) -> bool:
+    return hello.command_version >= SINCE_VERSION
+
+
+def _added_since(machine: StateMachine, index: int) -> set[str]:
+    return {peer.name for peer in machine.configuration.peers if peer.since >= index}

@@ -1,0 +1,1 @@
+"""Management of the cluster: leadership, membership, upgrades and members' reports."""

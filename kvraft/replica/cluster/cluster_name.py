@@ -1,0 +1,34 @@
+"""Records the cluster's name permanently, once all members are configured with the same name."""
+
+from collections.abc import Callable
+
+from kvraft.consensus.interface import Consensus
+from kvraft.core.format.commands import NameCluster, version_of
+from kvraft.core.machine import StateMachine
+from kvraft.replica.cluster.upgrades import present
+from kvraft.replica.outcomes import Answer, RequestFailure
+
+Submit = Callable[[NameCluster, Callable[[Answer | RequestFailure], None]], None]
+
+
+class ClusterNameProposer:
+    def __init__(self, consensus: Consensus, submit: Submit) -> None:
+        self._consensus = consensus
+        self._submit = submit
+        self._submitted = False
+
+    def step(self, machine: StateMachine) -> None:
+        """Propose a cluster name, if none is stored yet and all members are configured with it."""
+        if machine.cluster_name or self._submitted:
+            return
+        hellos = present(self._consensus)
+        names = {hello.cluster_name for hello in hellos.values()}
+        if hellos.keys() != machine.members.keys() or len(names) != 1 or not all(names):
+            return  # wait until all members are connected and report the same cluster name
+        command = NameCluster(names.pop())
+        if machine.version >= version_of(command):
+            self._submitted = True
+            self._submit(command, self._answered)
+
+    def _answered(self, _outcome: Answer | RequestFailure) -> None:
+        self._submitted = False

@@ -1,0 +1,148 @@
+"""Status reports with a member's limits and warnings, which members exchange every second."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from kvraft.consensus.interface import Consensus, Hello
+from kvraft.core.format.limits import RequestLimits
+from kvraft.replica.stats.activity import ClusterActivity
+from kvraft.replica.writes.forwarding import Report, encode
+
+SINCE_VERSION = 4
+"""The first cluster version in which nodes exchange status reports."""
+DISK_SINCE_VERSION = 5
+"""The first version whose reports include free disk space, and why a member's promotion or
+replacement is waiting.
+"""
+ACTIVITY_SINCE_VERSION = 6
+"""The first version whose nodes report their request rates and commit latency."""
+WAIT_CHARACTERS = 400
+"""Maximum length of the text that explains why a member's promotion or replacement is waiting."""
+TEXT_BYTES = 4_096
+"""Maximum total size of the warnings in a report."""
+
+
+class PeerReport(NamedTuple):
+    age_ms: int
+    report: Report
+
+
+class Reports:
+    """The latest status report (limits and warnings) of each member, including this node."""
+
+    def __init__(self, consensus: Consensus, name: str) -> None:
+        self._consensus = consensus
+        self._name = name
+        self._newest: dict[str, tuple[float, Report]] = {}
+        self._known_since: dict[str, float] = {}
+        """Time at which each peer was first seen, used to date peers that have sent no report."""
+        self._lost: set[str] = set()
+        """Peers whose connection has closed since their latest report."""
+        self.activity: ClusterActivity | None = None
+        """The cluster's request statistics; None until this node serves clients. Once it is set,
+        this node's reports include its own statistics.
+        """
+
+    def tell(self, report: Report, now: float) -> None:
+        """Send this node's status report to every peer whose version supports status reports."""
+        self._newest[self._name] = (0.0, report)
+        report = shortened(report)
+        plain = replace(report, free_disk_bytes=None, waits=(), is_peer_port_open=False)
+        members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        self._forget_removed(members)
+        full = report
+        if self.activity is not None:
+            full = replace(report, activity=self.activity.measure(now))
+            self.activity.sample(members, now)
+        for peer, hello in self._consensus.known_peers().items():
+            if not says(hello):  # forget the last report of a peer that was downgraded
+                self._newest.pop(peer, None)
+                self._known_since.pop(peer, None)
+            elif peer != self._name:
+                self._known_since.setdefault(peer, now)
+                older = report if reports_disk(hello) else plain
+                told = full if hello.command_version >= ACTIVITY_SINCE_VERSION else older
+                self._consensus.send_to_peer(peer, encode(told, with_codes=hello.reads_codes))
+
+    def _forget_removed(self, members: set[str]) -> None:
+        for said in (self._newest, self._known_since):
+            for name in said.keys() - members:
+                del said[name]
+        self._lost &= members
+
+    def take(self, peer: str, report: Report, now: float) -> None:
+        self._newest[peer] = (now, report)
+        self._lost.discard(peer)
+        if self.activity is not None and report.activity is not None:
+            self.activity.take(peer, report.activity, now)
+
+    def on_peer_lost(self, peer: str) -> None:
+        self._lost.add(peer)
+
+    def received_since(self, peer: str, since: float) -> Report | None:
+        """Return a peer's latest report if it arrived after `since`, on the current connection."""
+        at, report = self._newest.get(peer, (since, None))
+        return report if at >= since and peer not in self._lost else None
+
+    def heard(self, now: float) -> Mapping[str, PeerReport]:
+        """Return each peer's latest report and its age."""
+        silent = {peer: (since, Report()) for peer, since in self._known_since.items()}
+        return {
+            peer: PeerReport(round((now - at) * 1000), report)
+            for peer, (at, report) in (silent | self._newest).items()
+            if peer != self._name
+        }
+
+    def open_peer_ports(self) -> Mapping[str, bool]:
+        """Return whether each member's peer port is open, for the members that have reported."""
+        return {name: report.is_peer_port_open for name, (_, report) in self._newest.items()}
+
+    def memory_limits(self) -> Mapping[str, int]:
+        """Return the memory limit of each member, if known.
+
+        Offline members are included, because they must be able to load the data when they return.
+        """
+        limits = {name: each.memory_limit for name, each in self._consensus.known_peers().items()}
+        limits |= {name: report.memory_limit for name, (_, report) in self._newest.items()}
+        return {name: limit for name, limit in limits.items() if limit}
+
+    def state_limit(self, own: int) -> int:
+        """Return the store's size limit, which is the median of the voters' configured limits.
+
+        Using the median ensures that a single misconfigured node does not change the limit when it
+        becomes the leader.
+        """
+        voters = [peer.name for peer in self._consensus.status().peers if not peer.is_learner]
+        others = [self._newest[name][1].state_limit for name in voters if name in self._newest]
+        said = sorted([own, *others])
+        if len(said) > (1 + len(voters)) // 2:
+            return said[len(said) // 2]
+        # Until a majority has reported its limits, use our own limit or the default if larger.
+        return max(own, RequestLimits().state_bytes) if self._expected() else own
+
+    def _expected(self) -> bool:
+        known = self._consensus.known_peers().items()
+        return any(name != self._name and says(hello) for name, hello in known)
+
+
+def says(hello: Hello) -> bool:
+    """Return whether a node's version supports status reports."""
+    return hello.command_version >= SINCE_VERSION
+
+
+def reports_disk(hello: Hello) -> bool:
+    """Return whether a node's version sends and reads the free disk space in status reports."""
+    return hello.command_version >= DISK_SINCE_VERSION
+
+
+def shortened(report: Report) -> Report:
+    """Drop the warnings that would make a report too large for one frame on a peer connection."""
+    left, kept = TEXT_BYTES, []
+    for problem in report.problems:
+        size = len(problem.encode()) + 1
+        if size <= left:
+            left -= size
+            kept.append(problem)
+    waits = tuple((name, why[:WAIT_CHARACTERS]) for name, why in report.waits)
+    return replace(report, problems=tuple(kept), waits=waits)

@@ -1,0 +1,297 @@
+"""Switches the cluster to a newer version once its members support it (`core.format.versions`).
+
+The upgrade never waits for an absent learner. It waits for an absent voter, until an operator asks
+to remove or replace an absent voter and that change needs the new version. If a skipped member
+returns with an older release, its peers refuse its handshake until it is upgraded.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+
+from kvraft.consensus.interface import Consensus, Hello
+from kvraft.core.checks.members import leaving, voters
+from kvraft.core.format.commands import (
+    EMPTY_SLOT,
+    Command,
+    Configure,
+    Member,
+    MemberDisk,
+    Outcome,
+    Reason,
+    Upgrade,
+    version_of,
+)
+from kvraft.core.format.versions import HELD, RELEASES, SKIPS_MEMBERS_SINCE, known_version
+from kvraft.core.machine import StateMachine
+from kvraft.replica.cluster.leadership import MemberProposer
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
+
+Submit = Callable[[MemberDisk, Done], None]
+
+
+class Upgrades:
+    """Records each member's version, and raises the cluster version once all members support it.
+
+    Members can be downgraded until the cluster version is raised. Version changes are proposed one
+    at a time. They wait for any pending disk ID change, which they would otherwise overwrite
+    because both are stored in the same member record. An upgrade and a membership change exclude
+    each other, so that a skipped learner cannot become a voter at the same time.
+    """
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        limits: ReplicaLimits,
+        *,
+        submit: Submit,
+        membership: MemberProposer,
+        event: Callable[[str], None],
+    ) -> None:
+        self._consensus = consensus
+        self._pause_s = limits.upgrade_pause_ms / 1000
+        self._submit = submit
+        self._membership = membership
+        self._event = event
+        self._is_leading = True
+        self._submitted = False
+        self._hold: bool | None = None
+        """An operator's pending request to hold (True) or allow (False) the upgrade, or None."""
+        self.poll_at = 0.0
+        self.deadlines: Deadlines[Caller[RequestFailure | None]] = Deadlines()
+        """Requests to pause or resume the upgrade that are waiting to be committed."""
+        self._holders: list[Caller[RequestFailure | None]] = []
+
+    def step(self, machine: StateMachine, now: float) -> None:
+        """Propose a member's changed version, or upgrade the cluster if all members are ready."""
+        self.poll_at = now + self._pause_s
+        if self._is_busy:
+            return
+        hellos = present(self._consensus)
+        too_late = self._too_late(machine) if self._hold else None
+        if too_late is not None:
+            self._settle(too_late)
+        held = is_held(machine.members) if self._hold is None else self._hold
+        for member in machine.members.values():
+            version = self._version(member, hellos) | (HELD if held else 0)
+            if member.disk_id != EMPTY_SLOT and member.command_version != version:
+                # Use the committed disk ID, because the ID in the handshake may be uncommitted.
+                self._submitted = True
+                self._submit(
+                    MemberDisk(Member(member.name, member.disk_id, version)), self._answered
+                )
+                return
+        self._settle(None)
+        if upgrade := self._possible(machine, hellos):
+            self._propose(upgrade, self._answered)
+
+    def prepare(
+        self, machine: StateMachine, wanted: Configure, proceed: Callable[[], None], done: Done
+    ) -> None:
+        """Upgrade the cluster version, because the membership change `wanted` needs a newer one.
+
+        The change must have passed all other checks. Calls `proceed` once the new version is in
+        use. If the upgrade fails, calls `done` with the error instead.
+        """
+
+        def answered(outcome: Answer | RequestFailure) -> None:
+            if self._is_leading and machine.version >= version_of(wanted):
+                proceed()
+            else:  # the membership change was not proposed, whatever happened to the upgrade
+                done(pending([outcome.message] if isinstance(outcome, RequestFailure) else []))
+
+        upgrade = self._possible(machine, present(self._consensus), wanted)
+        if upgrade is None or self._is_busy or self._hold is not None:
+            done(pending(waits_for(self._consensus, machine, version_of(wanted), wanted)))
+        else:
+            self._propose(upgrade, answered)
+
+    @property
+    def _is_busy(self) -> bool:
+        return self._submitted or self._membership.is_joining or self._membership.is_configuring
+
+    def _possible(
+        self, machine: StateMachine, hellos: Mapping[str, Hello], command: Command | None = None
+    ) -> Upgrade | None:
+        """Return the upgrade that both the handshakes and the member table allow now, or None."""
+        without = skipped(machine, hellos, command)
+        awaited = machine.members.keys() - without
+        if not awaited <= hellos.keys():
+            return None
+        newest = min(hellos[name].command_version for name in awaited)
+        if newest <= machine.version or (without and newest < SKIPS_MEMBERS_SINCE):
+            return None
+        return None if obstacles(machine.members, newest, without) else Upgrade(newest, without)
+
+    def hold(
+        self, machine: StateMachine, deadline: float, done: BarrierDone, *, held: bool
+    ) -> None:
+        """Handle an operator's request to pause or resume the cluster's version upgrade."""
+        too_late = self._too_late(machine) if held else None
+        if too_late is not None:
+            done(too_late)
+            return
+        if self._hold is not None and self._hold != held:
+            text = "this request to pause or resume the upgrade was overridden by a later request"
+            self._settle(
+                RequestFailure(
+                    Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`"
+                )
+            )
+        self._hold = held
+        caller: Caller[RequestFailure | None] = Caller(deadline, done)
+        self._holders.append(caller)
+        self.deadlines.add(caller)
+        self.poll_at = 0.0
+
+    def stop(self) -> None:
+        """Fail pending requests with the outcome UNKNOWN, because this node is stepping down."""
+        self._is_leading = False
+        text = "this node is no longer the leader"
+        self._settle(
+            RequestFailure(
+                Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`"
+            )
+        )
+
+    def expire(self, now: float) -> None:
+        for caller in self.deadlines.take_due(now):
+            text = "the deadline passed before the upgrade setting was stored"
+            caller.finish(
+                RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text, advice="see `kvraft status`")
+            )
+
+    def _settle(self, outcome: RequestFailure | None) -> None:
+        self._hold = None
+        for caller in self._holders:
+            self.deadlines.discard(caller)
+            caller.finish(outcome)
+        self._holders.clear()
+
+    def _too_late(self, machine: StateMachine) -> RequestFailure | None:
+        """Return an error if no upgrade is pending, so that there is nothing to pause."""
+        known = [known_version(each.command_version) for each in machine.members.values()]
+        known += [hello.command_version for hello in present(self._consensus).values()]
+        if machine.version < max(known):
+            return None
+        text = f"no upgrade is pending: the cluster uses the newest version, {machine.version}"
+        return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text)
+
+    def _propose(self, upgrade: Upgrade, done: Done) -> None:
+        if upgrade.without:
+            self._event(
+                f"upgrading the cluster to version {upgrade.version} without the absent members "
+                f"{', '.join(upgrade.without)}, which need kvraft {RELEASES[upgrade.version]} or "
+                "newer to return"
+            )
+        self._membership.configure(upgrade, done)
+
+    def _answered(self, _outcome: Answer | RequestFailure) -> None:
+        self._submitted = False
+        self.poll_at = 0.0
+
+    def _version(self, member: Member, hellos: Mapping[str, Hello]) -> int:
+        hello = hellos.get(member.name)
+        if hello is None or hello.disk_id != member.disk_id:
+            return known_version(member.command_version)
+        return hello.command_version
+
+
+def too_early(
+    consensus: Consensus, machine: StateMachine, command: Command
+) -> RequestFailure | None:
+    """Refuse a command that needs a newer cluster version, unless the leader can upgrade first."""
+    waits, hellos = waits_for(consensus, machine, version_of(command), command), present(consensus)
+    if not waits and _drops_absent_voter(machine, hellos, command):
+        return None
+    absent = machine.members.keys() - hellos.keys()
+    heard = {name: hello.command_version for name, hello in hellos.items()}
+    lost = ", ".join(sorted(absent & voters(machine.configuration)))
+    if not lost or obstacles(machine.members, SKIPS_MEMBERS_SINCE, absent, heard):
+        return pending(waits)
+    return pending(
+        waits,
+        f"start {lost} with the new release; a member that will not return must first be dropped "
+        "with `kvraft member replace` or `kvraft member remove`",
+    )
+
+
+def pending(waits: Collection[str], advice: str = "") -> RequestFailure:
+    text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
+    return RequestFailure(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice)
+
+
+def waits_for(
+    consensus: Consensus, machine: StateMachine, version: int, command: Command | None = None
+) -> list[str]:
+    """Return the reasons why the cluster does not use `version` yet. Works on any node.
+
+    `command` is the request that needs the version, if there is one.
+    """
+    if machine.version >= version or not machine.cluster_id:
+        return []
+    heard = {name: hello.command_version for name, hello in present(consensus).items()}
+    without = skipped(machine, heard, command)
+    needed = max(version, SKIPS_MEMBERS_SINCE) if without else version
+    away = [name for name in machine.members if name not in heard and name not in without]
+    found = obstacles(machine.members, needed, without, heard)
+    return found or [f"{name} is not connected" for name in away]
+
+
+def skipped(
+    machine: StateMachine, connected: Collection[str], command: Command | None
+) -> tuple[str, ...]:
+    """Return the absent members that a version upgrade for this command does not wait for.
+
+    Absent learners are always skipped. If the command removes or replaces an absent voter, all
+    absent voters are skipped too. Otherwise a cluster that has lost two machines could replace
+    neither.
+    """
+    absent = machine.members.keys() - connected
+    if not _drops_absent_voter(machine, connected, command):
+        absent -= voters(machine.configuration)
+    return tuple(sorted(absent))
+
+
+def _drops_absent_voter(
+    machine: StateMachine, connected: Collection[str], command: Command | None
+) -> bool:
+    if not isinstance(command, Configure):
+        return False
+    absent = voters(machine.configuration).difference(connected)
+    return bool(absent - voters(command) or absent & leaving(command).keys())
+
+
+def present(consensus: Consensus) -> dict[str, Hello]:
+    """Return the handshake message of each connected member, and of this node."""
+    status = consensus.status()
+    there = {status.name, *(peer.name for peer in status.peers if peer.connected)}
+    return {name: hello for name, hello in consensus.known_peers().items() if name in there}
+
+
+def is_held(members: Mapping[str, Member]) -> bool:
+    """Return whether an operator has put the upgrade on hold."""
+    return any(member.command_version & HELD for member in members.values())
+
+
+def obstacles(
+    members: Mapping[str, Member],
+    version: int,
+    without: Collection[str],
+    heard: Mapping[str, int] | None = None,
+) -> list[str]:
+    """Return the reasons why the cluster cannot upgrade to `version`, one line each.
+
+    The members in `without` are skipped. `heard` maps connected members to their current versions,
+    which override the stored ones.
+    """
+    found = (
+        ["the upgrade is on hold (resume it with `kvraft upgrade go`)"] if is_held(members) else []
+    )
+    for name in sorted(members.keys() - without):
+        member = members[name]
+        known = (heard or {}).get(name, known_version(member.command_version))
+        if member.disk_id == EMPTY_SLOT:
+            found.append(f"{name} has not joined (start it, on an empty directory)")
+        elif known < version:
+            found.append(f"{name} runs kvraft {RELEASES.get(known, f'of version {known}')}")
+    return found

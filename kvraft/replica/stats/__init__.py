@@ -1,0 +1,1 @@
+"""Statistics of requests, contention and latency."""

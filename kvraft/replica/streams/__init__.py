@@ -1,0 +1,1 @@
+"""The clients that wait on this node: watches and lock requests."""

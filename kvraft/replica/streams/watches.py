@@ -1,0 +1,1048 @@
+"""Watches: matches events to watches, buffers the events, and wakes the watches' streams."""
+
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from itertools import islice, takewhile
+from math import ceil, inf
+from typing import NamedTuple, Protocol
+
+from kvraft.core.format.access_commands import Grant, Verb
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.results import Refused
+from kvraft.core.machine import StateMachine
+from kvraft.core.tables.history import Event, Revision
+from kvraft.core.tables.large_events import CommandEvents, LargeEvents
+from kvraft.replica.access.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
+from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
+from kvraft.replica.outcomes import Deadlines, RequestFailure
+from kvraft.replica.streams.range_index import RangeIndex
+from kvraft.replica.streams.watch_pages import Page, Pages
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
+
+# -- Topics: watches of the same keys share one buffer of events
+#
+# A topic groups the watches of the same keys. Topics are indexed by key, so that an event causes no
+# work for the watches of other keys.
+
+
+EVENT_OVERHEAD_BYTES = 200
+"""Memory of a buffered event, excluding its key and values."""
+
+
+class Kind(Enum):
+    KEY = "key"
+    PREFIX = "prefix"
+    RANGE = "range"
+
+
+@dataclass(frozen=True, slots=True)
+class WatchSpec:
+    """What a watch observes (a key, a prefix or a key range), and how it gets the events."""
+
+    kind: Kind
+    start: bytes
+    end: bytes | None = None
+    """The exclusive end of a range; None if the range has no upper bound."""
+    previous: bool = False
+    """Whether each event includes the key's previous value."""
+    no_puts: bool = False
+    no_deletes: bool = False
+    whole_revisions: bool = False
+    """Whether a revision's events stay in one message, however large that message becomes."""
+    needs_leader: bool = True
+    """Whether the watch is closed when the node has been without a leader for too long."""
+
+    def has(self, key: bytes) -> bool:
+        match self.kind:
+            case Kind.KEY:
+                return key == self.start
+            case Kind.PREFIX:
+                return key.startswith(self.start)
+            case Kind.RANGE:
+                return self.start <= key and (self.end is None or key < self.end)
+
+    def requirement(self) -> Grant:
+        """Return the permission that the watch's client must have while the watch is open."""
+        match self.kind:
+            case Kind.KEY:
+                return Grant.of_key(Verb.READ, self.start)
+            case Kind.PREFIX:
+                return Grant.of_prefix(Verb.READ, self.start)
+            case Kind.RANGE:
+                return Grant(Verb.READ, self.start, self.end)
+
+    def wants(self, event: Event) -> bool:
+        return not (self.no_deletes if event.record is None else self.no_puts)
+
+    def wanted(self, events: LargeEvents) -> LargeEvents:
+        """Return the events that `wants` accepts."""
+        if self.no_deletes:
+            events = events.only(puts=True)
+        return events.only(puts=False) if self.no_puts else events
+
+    def weight(self) -> int:
+        """Return how much this watch counts toward the watch limit: 1, or more for long keys."""
+        return 1 + 2 * (len(self.start) + len(self.end or self.start)) // WATCH_BYTES
+
+
+class Change:
+    """One event with its cached encodings, shared by all watches."""
+
+    __slots__ = ("encoded", "event", "revision", "unix_ms", "user")
+
+    def __init__(self, revision: int, event: Event, user: str = "", unix_ms: int = 0) -> None:
+        self.revision, self.user, self.unix_ms = revision, user, unix_ms
+        self.event = event
+        self.encoded: list[bytes | None] = [None, None, None, None]
+        """Cached encodings of the event, without and with the key's previous value. The first two
+        are for kvraft's API, and the last two for etcd's.
+        """
+
+    def size(self, *, previous: bool) -> int:
+        """Return the event's size in bytes, as counted toward buffer and message limits."""
+        event = self.event
+        size = len(event.key) + EVENT_OVERHEAD_BYTES
+        if event.record is not None:
+            size += len(event.record[0])
+        if previous and event.before is not None:
+            size += len(event.before[0])
+        return size
+
+
+class Chunk:
+    """The events of one revision that match a group of watches. They are delivered together."""
+
+    __slots__ = ("changes", "revision", "size")
+
+    def __init__(self, revision: int, changes: list[Change], *, previous: bool) -> None:
+        self.revision = revision
+        self.changes = changes
+        self.size = sum(change.size(previous=previous) for change in changes)
+
+    @property
+    def count(self) -> int:
+        return len(self.changes)
+
+    def starting_at(self, first: int) -> Iterator[Change]:
+        return map(self.changes.__getitem__, range(first, len(self.changes)))
+
+
+class EventsDroppedError(Exception):
+    """The node has freed a large revision that a stream had begun to send."""
+
+
+class LargeChunk(Chunk):
+    """The events of a very large revision, created on demand. `changes` is empty, `size` small."""
+
+    __slots__ = ("_events", "_origin", "_source")
+
+    def __init__(self, revision: Revision, events: LargeEvents) -> None:
+        self.revision, self.changes, self.size = revision.revision, [], EVENT_OVERHEAD_BYTES
+        self._events, self._origin = events, (revision.user, revision.unix_ms)
+        self._source = revision.events
+        """This reference keeps the node from freeing the deleted records."""
+
+    @property
+    def count(self) -> int:
+        return len(self._events)
+
+    def starting_at(self, first: int) -> Iterator[Change]:
+        revision, (user, unix_ms), source = self.revision, self._origin, self._source
+        deleted = source.deleted if isinstance(source, CommandEvents) else None
+        events = self._events.starting_at(first)
+        for _ in range(first, len(self._events)):
+            if deleted is not None and deleted.is_freed:
+                raise EventsDroppedError
+            yield Change(revision, next(events), user, unix_ms)
+
+
+class Topic:
+    """A group of watches with the same keys and filters, and their shared buffer of events."""
+
+    __slots__ = (
+        "_chunks",
+        "_first",
+        "_large_end",
+        "keys",
+        "members",
+        "readers",
+        "size_bytes",
+        "spec",
+        "unread",
+    )
+
+    def __init__(self, spec: WatchSpec) -> None:
+        self.spec, self.keys = spec, spec.requirement()
+        self.members = 0
+        """Number of watches in this group, including those that are catching up on past events."""
+        self.readers: dict[Watcher, None] = {}
+        self.unread = 0
+        """Number of readers that have not read the whole buffer."""
+        self.size_bytes = 0
+        self._chunks: list[Chunk] = []
+        self._first = self._large_end = 0
+
+    def __len__(self) -> int:
+        return len(self._chunks)
+
+    @property
+    def end(self) -> int:
+        """Sequence number that the next buffered revision will get."""
+        return self._first + len(self._chunks)
+
+    @property
+    def has_large(self) -> bool:
+        """Whether the buffer holds a very large revision, which may not fit into the history."""
+        return self._large_end > self._first
+
+    def add(self, chunk: Chunk) -> None:
+        self._chunks.append(chunk)
+        if chunk.__class__ is LargeChunk:
+            self._large_end = self.end
+        self.size_bytes += chunk.size
+        self.unread = len(self.readers)
+
+    def chunks_from(self, number: int) -> Iterator[Chunk]:
+        return map(self._chunks.__getitem__, range(number - self._first, len(self._chunks)))
+
+    def trim(self) -> None:
+        """Drop the buffered events that every watch in the group has already read."""
+        self._drop(min([each.next_chunk for each in self.readers]) if self.unread else self.end)
+
+    def cut(self, keep: int) -> None:
+        """Keep only the newest `keep` revisions in the buffer. Watches that still need older events
+        read them from the store's history.
+        """
+        begin = max(self._first, self.end - keep)
+        for reader in [each for each in self.readers if each.next_chunk < begin]:
+            del self.readers[reader]
+            self.unread -= 1
+            reader.fall_behind(self._chunks[reader.next_chunk - self._first].revision - 1)
+        self._drop(begin)
+
+    def _drop(self, begin: int) -> None:
+        if count := begin - self._first:
+            self.size_bytes -= sum([chunk.size for chunk in self._chunks[:count]])
+            del self._chunks[:count]
+            self._first = begin
+
+
+class Topics:
+    """All groups of watches on a node, indexed by the key or the range that they watch."""
+
+    def __init__(self) -> None:
+        self._by_spec: dict[WatchSpec, Topic] = {}
+        self._keys: dict[bytes, list[Topic]] = {}
+        self._ranges: RangeIndex[Topic] = RangeIndex()
+        self.buffering: OrderedDict[Topic, None] = OrderedDict()
+        """The groups that have buffered events, in the order in which their buffers became
+        non-empty.
+        """
+        self.size_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._by_spec)
+
+    def __iter__(self) -> Iterator[Topic]:
+        return iter(self._by_spec.values())
+
+    def join(self, spec: WatchSpec) -> Topic:
+        topic = self._by_spec.get(spec)
+        if topic is None:
+            topic = self._by_spec[spec] = Topic(spec)
+            if spec.kind is Kind.KEY:
+                self._keys.setdefault(spec.start, []).append(topic)
+            else:
+                self._ranges.add(spec.start, topic.keys.end, topic)
+        topic.members += 1
+        return topic
+
+    def leave(self, topic: Topic) -> None:
+        topic.members -= 1
+        if topic.members:
+            return
+        spec = topic.spec
+        del self._by_spec[spec]
+        if spec.kind is not Kind.KEY:
+            self._ranges.remove(spec.start, topic.keys.end, topic)
+        elif len(same_key := self._keys[spec.start]) > 1:
+            same_key.remove(topic)
+        else:
+            del self._keys[spec.start]
+
+    def matching(self, event: Event) -> list[Topic]:
+        """Return the groups of watches that need to buffer this event."""
+        found = self._ranges.containing(event.key)
+        found += self._keys.get(event.key, ())
+        return found and [topic for topic in found if topic.readers and topic.spec.wants(event)]
+
+    def buffer(self, topic: Topic, chunk: Chunk) -> None:
+        topic.add(chunk)
+        self.size_bytes += chunk.size
+        self.buffering[topic] = None
+
+    def shrink(self, topic: Topic, keep: int | None = None) -> None:
+        """Drop the events that a group has read, and all but the newest `keep` revisions."""
+        before = topic.size_bytes
+        if keep is not None:
+            topic.cut(keep)
+        topic.trim()  # after the cut, which can leave no reader for the remaining events
+        self.size_bytes -= before - topic.size_bytes
+        if not topic.size_bytes:
+            self.buffering.pop(topic, None)
+
+
+# -- One watch
+#
+# A watch never skips an event. If it falls behind the event buffer, it reads from the store's
+# history. If those events are already compacted, it fails with the first revision that it missed.
+
+
+class Message(NamedTuple):
+    """One message on a watch stream."""
+
+    changes: list[Change]
+    """The events, in order. A large revision may be split across several messages. Only the last of
+    them advances `revision`, so a client that reconnects receives the whole revision again.
+    """
+    revision: int
+    """Revision up to which all events have been sent."""
+    is_mark: bool
+    """Whether the message needs a response header: true for first and progress messages."""
+    rest: Iterator[Change] | None = None
+    """The further events of a large revision, for a watch with `whole_revisions`. `changes` then
+    has only that revision's first events. The iterator can raise `EventsDroppedError`.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class WatchEnd:
+    """Why a watch was closed, and the first revision that was not sent completely."""
+
+    reason: Reason
+    message: str
+    resume_revision: int
+    oldest_revision: int | None = None
+    """The oldest revision from which a watch can start, if the requested one was compacted."""
+
+
+class Watcher:
+    """One watch. Its handler fetches messages with `take`, and is called back when more arrive."""
+
+    __slots__ = (
+        "_greeted",
+        "_hub",
+        "_mark",
+        "_on_news",
+        "_part",
+        "_rest",
+        "_waiting",
+        "deadline",
+        "ended",
+        "is_due",
+        "next_chunk",
+        "position",
+        "progress_s",
+        "sent_at",
+        "sent_revision",
+        "topic",
+    )
+
+    def __init__(
+        self,
+        hub: "WatchHub",
+        topic: Topic,
+        position: int,
+        progress_s: float,
+        on_news: Callable[[], None],
+    ) -> None:
+        """Create a watch that sends the events after revision `position`.
+
+        After `take` has returned None, `on_news` is called as soon as new events are available.
+        """
+        self._hub = hub
+        self._on_news = on_news
+        self.topic = topic
+        self.position = position
+        self.progress_s = progress_s
+        """Interval between progress notifications; infinite if the client wants none."""
+        self.deadline = inf
+        """Time at which the node next checks whether to send a progress notification."""
+        self.sent_revision = position
+        """The revision that the watch's last message reported to the client."""
+        self.sent_at = hub.now()
+        self.next_chunk = -1
+        """The watch's read position in the event buffer; -1 while it reads the store's history."""
+        self.is_due = True
+        self.ended: WatchEnd | None = None
+        self._part = 0  # number of events already sent from a revision that is split up
+        self._rest: Iterator[Change] | None = None  # for the message that is being packed
+        self._greeted = False  # whether the watch's initial, empty message has been sent
+        self._mark = False  # whether the next message is a progress notification
+        self._waiting = False  # whether the stream's handler is waiting for new events
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the watch is reading past events. The caller must then poll with `take`."""
+        return self.next_chunk < 0 and self.ended is None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the watch has read all buffered events."""
+        return self.next_chunk == self.topic.end
+
+    def take(self) -> Message | None:
+        """Return the watch's next message, or None if no message is ready. Never blocks."""
+        self._hub.check_rights(self)
+        self._hub.match(self.topic)
+        if self.ended is not None:
+            return None
+        if not self._greeted:
+            self._greeted = self._mark = True
+            return self._message([])
+        changes: list[Change] = []
+        if self.is_due or self._mark:
+            changes = self._from_history() if self.next_chunk < 0 else self._from_buffer()
+        if changes or (self._mark and self.next_chunk >= 0):
+            return self._message(changes)
+        self._waiting = not self.is_behind
+        return None
+
+    def take_through(self, revision: int) -> Message | None:
+        """Return the next buffered events up to `revision`, without waiting for the hub's next
+        round of deliveries. Return None if none are left, or if the watch is behind or closed.
+
+        The hub must have been fed `revision`. Later events stay in the buffer for `take`.
+        """
+        self._hub.check_rights(self)
+        self._hub.match(self.topic)
+        if self.next_chunk < 0 or self.ended is not None:
+            return None
+        chunks = self.topic.chunks_from(self.next_chunk)
+        changes, _ = self._pack(takewhile(lambda chunk: chunk.revision <= revision, chunks))
+        self._skip_sent()
+        rest, self._rest = self._rest, None
+        return Message(changes, self.position, is_mark=False, rest=rest) if changes else None
+
+    def wait_if_idle(self) -> bool:
+        """Return whether `take` would return None. If so, `on_news` is called as after `take`."""
+        self._waiting = self.is_idle and not self._mark and self.ended is None
+        return self._waiting
+
+    def wake(self) -> None:
+        if self._waiting:
+            self._waiting = False
+            self._on_news()
+
+    def mark(self) -> None:
+        """Send a progress notification as the watch's next message."""
+        self._mark = True
+
+    def fall_behind(self, revision: int) -> None:
+        """Make a slow watch read from the store's history, starting after `revision`."""
+        self.position = max(self.position, revision)
+        self.next_chunk, self.is_due = -1, True
+        self._hub.on_fallen_behind(self)
+
+    def end(
+        self,
+        reason: Reason,
+        text: str,
+        oldest_revision: int | None = None,
+        *,
+        counted_as: str | None = None,
+    ) -> None:
+        """Close the watch, and record the revision from which the client can resume."""
+        if self.ended is None:
+            self._hub.ends[counted_as or reason.value] += 1
+            self._hub.match(self.topic)
+            if self.is_idle:
+                self.position = max(self.position, self._hub.past().revision)
+            self.ended = WatchEnd(reason, text, self.position + 1, oldest_revision)
+            self._hub.on_closed(self)
+            self.wake()
+
+    def close(self) -> None:
+        self.end(Reason.SHUTTING_DOWN, "the watch was closed", counted_as=CLOSED)
+
+    def close_soon(self) -> None:
+        """Close the watch later, so that closing many watches does not block the event loop."""
+        self._hub.on_abandoned(self)
+
+    def _message(self, changes: list[Change]) -> Message:
+        is_mark, self._mark = self._mark, False
+        self.sent_revision, self.sent_at = self.position, self._hub.now()
+        rest, self._rest = self._rest, None
+        return Message(changes, self.position, is_mark, rest)
+
+    def _from_buffer(self) -> list[Change]:
+        changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
+        self._skip_sent()
+        if is_all:
+            self.position = max(self.position, self._hub.past().revision)
+            self.is_due = False
+        return changes
+
+    def _skip_sent(self) -> None:
+        for chunk in self.topic.chunks_from(self.next_chunk):
+            if chunk.revision > self.position:
+                break
+            self.next_chunk += 1
+            if self.is_idle:
+                self._hub.on_buffer_read(self.topic)
+
+    def _from_history(self) -> list[Change]:
+        hub, past = self._hub, self._hub.past()
+        changes: list[Change] = []
+        if self.position < past.compacted_revision:
+            oldest = past.compacted_revision + 1
+            text = f"watch at revision {self.position} fell behind: history now starts at {oldest}"
+            self.end(Reason.COMPACTED, text, oldest)
+            return changes
+        if self.position < past.revision:
+            known = hub.pages.find(self.topic, self.position)
+            page = known or self._read_page(past)
+            changes, is_all = self._pack(page.items)
+            if known is None and page.items and (self.topic.members > 1 or not is_all):
+                hub.pages.add(self.topic, page)
+            if not is_all:
+                return changes
+            self.position = page.through
+        if self.position >= past.revision:
+            hub.on_caught_up(self)
+        return changes
+
+    def _read_page(self, past: StateMachine) -> Page[Chunk]:
+        """Read the past events for this watch's next message, with a bounded amount of work."""
+        spec, limits, (_, start, end) = self.topic.spec, self._hub.limits, self.topic.keys
+        revisions, through = past.scan_history(start, end, self.position)
+        chunks: list[Chunk] = []
+        size = seen = 0
+        for count, revision in enumerate(revisions, 1):
+            number, _, events, user, unix_ms = revision
+            chunk: Chunk
+            if isinstance(events, LargeEvents):
+                chunk = LargeChunk(revision, spec.wanted(events))
+            else:
+                changes = [Change(number, it, user, unix_ms) for it in events if spec.wants(it)]
+                chunk = Chunk(number, changes, previous=spec.previous)
+            if chunk.count:
+                if chunks and size + chunk.size > limits.watch_message_bytes:
+                    through = number - 1
+                    break
+                chunks.append(chunk)
+                # A page keeps a large revision's events in memory after the history has lost them.
+                size += max(chunk.size, chunk.count * EVENT_OVERHEAD_BYTES)
+            seen += len(events)
+            is_full = size >= limits.watch_message_bytes or seen >= limits.watch_slice_events
+            if is_full or count == limits.watch_slice_revisions:
+                through = number
+                break
+        return Page(self.position, through, chunks, size)
+
+    def _pack(self, chunks: Iterable[Chunk]) -> tuple[list[Change], bool]:
+        """Return the events that fit into one watch message, and whether all events fit."""
+        limit = self._hub.limits.watch_message_bytes
+        picked: list[Change] = []
+        size = 0
+        for chunk in chunks:
+            if chunk.revision <= self.position:
+                continue  # these events precede the watch's start revision
+            size += chunk.size
+            if size > limit or not chunk.changes:
+                if picked:
+                    return picked, False
+                part = self._next_part(chunk, limit)
+                if self._part:
+                    return part, False
+                picked, size = part, limit  # nothing may follow in this message
+            else:
+                picked += chunk.changes
+            self.position = chunk.revision
+        return picked, True
+
+    def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
+        if self.topic.spec.whole_revisions:
+            if chunk.changes:
+                return list(chunk.changes)
+            self._rest = chunk.starting_at(0)
+            return [next(self._rest)]
+        part: list[Change] = []
+        size = 0
+        for change in chunk.starting_at(self._part):
+            size += change.size(previous=self.topic.spec.previous)
+            if part and size > limit:
+                break
+            part.append(change)
+        self._part = (self._part + len(part)) % chunk.count
+        return part
+
+
+# -- All watches of one node
+#
+# New events wake a watch, which sends them once its client is ready. The more watches are woken,
+# the longer events are batched. Work that concerns many watches runs as the scheduler allows.
+
+
+class Alarm(Protocol):
+    """The clock, the timers and the scheduler used to serve watches and lock requests."""
+
+    scheduler: Scheduler
+
+    def now(self) -> float:
+        """Return the monotonic time in seconds."""
+        ...
+
+    def wake(self) -> None:
+        """Schedule an iteration of the node's main loop as soon as possible."""
+        ...
+
+    def wake_in(self, seconds: float) -> None:
+        """Schedule an iteration of the node's main loop within about `seconds`."""
+        ...
+
+
+CLOSED = "CLOSED"
+"""Metric label for a watch whose client cancelled it or disconnected."""
+WATCH_ENDS = (
+    CLOSED,
+    Reason.COMPACTED.value,
+    Reason.NO_QUORUM.value,
+    Reason.SHUTTING_DOWN.value,
+    Reason.UNAUTHENTICATED.value,
+    Reason.PERMISSION_DENIED.value,
+)
+"""All reasons for which a watch can be closed."""
+
+
+WAKE_S = 1e-4
+"""Estimate of the time that a woken watch needs to send a message."""
+AT_ONCE = 256
+"""Number of watches that are handled immediately after a change of access rights, a snapshot
+install or a shutdown. The rest are handled in later steps, but a watch's rights are checked before
+it sends another message.
+"""
+PROGRESS_STEPS = 64
+"""Progress notifications are up to 1/64 of their interval late, so that watches share deadlines."""
+PAGES_SHARE = 4
+"""Pages of past events take at most a quarter as much memory as the buffers of new events."""
+
+
+class _Sweep:
+    """Applies an action to queued watches, in as many loop iterations as the scheduler requires."""
+
+    def __init__(
+        self, scheduler: Scheduler, priority: Priority, action: Callable[[Watcher], None]
+    ) -> None:
+        self._scheduler, self._action = scheduler, action
+        self._job = Job(scheduler, priority, self._work)
+        self._queue: deque[Watcher] = deque()
+
+    @property
+    def is_running(self) -> bool:
+        return bool(self._queue)
+
+    def extend(self, watchers: Iterable[Watcher]) -> None:
+        self._queue += watchers
+        if self._queue:
+            self._job.wake()
+
+    def replace(self, watchers: Iterable[Watcher]) -> None:
+        self._queue.clear()
+        self.extend(watchers)
+
+    def _work(self) -> bool:
+        while self._queue:
+            self._action(self._queue.popleft())
+            if self._scheduler.should_yield():
+                break
+        return self.is_running
+
+
+class WatchHub:
+    """Distributes events to the watches of a node, and wakes their streams."""
+
+    def __init__(
+        self,
+        alarm: Alarm,
+        limits: ReplicaLimits,
+        past: Callable[[], StateMachine],
+        unix_ms: UnixClock = no_clock,
+    ) -> None:
+        """`past` returns the current state machine, which changes when a snapshot is installed."""
+        self.limits = limits
+        self.past = past
+        self.now = alarm.now
+        self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
+        self.weight = 0
+        """The total weight of the open watches, which `limit` bounds."""
+        self._fitting = limits.watches
+        self._alarm = alarm
+        self._scheduler = scheduler = alarm.scheduler
+        self._topics = Topics()
+        self._watchers: dict[Watcher, None] = {}
+        self._behind: dict[Watcher, None] = {}
+        self._needing_leader: dict[Watcher, None] = {}
+        self._wanting_progress: dict[Watcher, None] = {}
+        self._permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
+        self._marks: Deadlines[Watcher] = Deadlines()
+        self._news: dict[Topic, None] = {}
+        self._unmatched: list[tuple[Revision, CommandEvents, OrderedDict[Topic, bool]]] = []
+        """Very large revisions, oldest first, each with the watch groups not yet checked against
+        it.
+        """
+        self._outdated: OrderedDict[Topic, int] = OrderedDict()
+        """The watch groups that are not yet updated after a snapshot install, each with the last
+        revision that it received.
+        """
+        self._revoked: dict[Watcher, Refused] = {}
+        """The watches that `revoke_all` has yet to close."""
+        self._matching = Job(scheduler, Priority.HEAVY, self.match_some)
+        self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
+        self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
+        self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
+        self._to_check = _Sweep(scheduler, Priority.BULK, self.check_rights)
+        self._to_revoke = _Sweep(scheduler, Priority.BULK, self.check_rights)
+        self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
+        self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
+        self._near_compaction = _Sweep(scheduler, Priority.BULK, self._mark_before_compaction)
+        self._flush_at = 0.0
+        self._alarm_at = 0.0
+        self._is_led = True
+        self._led_at = alarm.now()
+        self._known = 1  # newest revision whose events were passed to the watches
+        self._marked_behind = 1
+        self._stopped: str | None = None
+        self.fell_behind = 0
+        self.ends = Counter(dict.fromkeys(WATCH_ENDS, 0))
+        """Number of closed watches, by reason."""
+
+    def __len__(self) -> int:
+        return len(self._watchers)
+
+    @property
+    def limit(self) -> int:
+        """The total weight up to which new watches are admitted."""
+        return min(self.limits.watches, self._fitting)
+
+    def lag(self) -> int:
+        """Return the number of revisions by which the slowest watch lags behind the store."""
+        newest = self.past().revision
+        readers = (each for topic in self._topics.buffering for each in topic.readers)
+        lagging = [*self._behind, *(each for each in readers if not each.is_idle)]
+        return max((newest - each.position for each in lagging), default=0)
+
+    def open(
+        self,
+        spec: WatchSpec,
+        start: int | None,
+        progress_ms: int | None,
+        on_news: Callable[[], None],
+        permit: Permit = ANONYMOUS_PERMIT,
+    ) -> Watcher | WatchEnd | RequestFailure:
+        """Open a watch at revision `start`, or after the current revision if `start` is None.
+
+        In the second case, run a read barrier first, so that the current revision is not stale.
+        While access control is on, the watch ends as soon as its client may not read all its keys.
+        If `progress_ms` is None, the watch gets no progress notifications.
+        """
+        past = self.past()
+        # Revision 1 is the empty store, which has no events.
+        position = past.revision if start is None else max(start - 1, 1)
+        denied = self._denied(spec)
+        if denied is not None:
+            return denied
+        if position < past.compacted_revision:
+            oldest = past.compacted_revision + 1
+            text = f"start_revision: {start} is compacted; the oldest revision is {oldest}"
+            return WatchEnd(Reason.COMPACTED, text, position + 1, oldest)
+        self._known = past.revision
+        topic = self._topics.join(spec)
+        progress_s = inf if progress_ms is None else progress_ms / 1000
+        watcher = Watcher(self, topic, position, progress_s, on_news)
+        self._watchers[watcher] = self._behind[watcher] = None
+        self.weight += spec.weight()
+        if position >= past.revision:
+            self.on_caught_up(watcher)
+        if spec.needs_leader:
+            self._needing_leader[watcher] = None
+        if progress_ms is not None:
+            self._wanting_progress[watcher] = None
+            self._plan_progress(watcher, watcher.sent_at)
+        self._permits.add(watcher, permit, topic.keys, past)
+        return watcher.ended or watcher
+
+    def feed(self, revisions: Sequence[Revision]) -> None:
+        """Buffer new events for the watches. Call this right after applying each log entry."""
+        if not self._watchers:
+            return
+        past = self.past()
+        self._known = past.revision
+        for revision in revisions:
+            self._buffer(revision)
+        # A watch that ends now must know of the buffered events, or it would resume after them.
+        self._review_rights(past)
+        if (compacted := max(past.compacted_revision, past.etcd_floor)) > self._marked_behind:
+            self._marked_behind = (compacted + past.revision) // 2
+            self._near_compaction.replace(self._wanting_progress)
+        if self._news:
+            self._alarm.wake()
+
+    def replaced(self) -> None:
+        """Make all watches continue from the store's history after a snapshot is installed."""
+        known, self._known = self._known, self.past().revision
+        known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
+        self._unmatched.clear()
+        self._news.clear()
+        outdated, self._outdated = self._outdated, OrderedDict.fromkeys(self._topics, known)
+        self._outdated.update(outdated)
+        for topic in list(islice(self._outdated, AT_ONCE)):
+            self.match(topic)
+        if self._outdated:
+            self._matching.wake()
+        self._review_rights(self.past())
+
+    def match_some(self) -> bool:
+        """Call `match` on pending watch groups for one time slice; return whether any remain."""
+        while self._outdated:
+            self.match(next(iter(self._outdated)))
+            if self._scheduler.should_yield():
+                return True
+        while self._unmatched:
+            _, _, topics = self._unmatched[0]
+            if not topics:
+                del self._unmatched[0]
+                continue
+            self.match(next(iter(topics)))
+            if self._scheduler.should_yield():
+                break
+        if self._news:
+            self._alarm.wake()
+        return bool(self._unmatched)
+
+    def drop_large_revisions(self) -> None:
+        """Make the watches that have yet to send a large revision continue from the history."""
+        for topic in [each for each in self._topics.buffering if each.has_large]:
+            self._topics.shrink(topic, 0)
+
+    def tick(self, now: float, *, is_led: bool) -> None:
+        """Send pending events and progress notifications. `is_led` is True if a leader is known."""
+        self._is_led = is_led
+        if is_led:
+            self._led_at = now
+        if not self._watchers:
+            return
+        if self._permits.expires_unix_ms:
+            self._review_rights(self.past())
+        if not is_led and not self._leaderless.is_running and self._is_leaderless(now):
+            self._leaderless.extend(self._needing_leader)
+        if due := self._marks.take_due(now):
+            self._due_progress.extend(due)
+        if self._news:
+            if now >= self._flush_at and not self._to_wake.is_running:
+                self._flush(now)
+            elif now >= self._flush_at:
+                self._alarm.wake()
+            elif self._alarm_at <= now:
+                self._alarm_at = self._flush_at
+                self._alarm.wake_in(self._flush_at - now)
+
+    def fit_into(self, free_bytes: int) -> None:
+        """Admit only as many watches as fit into the memory that the store does not need."""
+        self._fitting = max(free_bytes // WATCH_BYTES, LEAST_WATCHES)
+
+    def revoke_all(self, refused: Refused) -> None:
+        """Close all watches, because no client may use this node any more."""
+        self._revoked = dict.fromkeys(self._watchers, refused)
+        for watcher in list(islice(self._revoked, AT_ONCE)):
+            self.check_rights(watcher)
+        self._to_revoke.replace(self._revoked)
+
+    def stop(self, message: str) -> None:
+        """Close all watches and reject new ones, because the node is shutting down."""
+        self._stopped = message
+        for watcher in list(islice(self._watchers, AT_ONCE)):
+            self._end_at_shutdown(watcher)
+        self._to_stop.replace(self._watchers)
+
+    # -- called by the watches
+
+    def check_rights(self, watcher: Watcher) -> None:
+        """Run a watch's deferred access check, if any, and end the watch if it is denied."""
+        if watcher in self._revoked:
+            self._revoke(watcher, self._revoked[watcher])
+        elif watcher in self._permits.unchecked:
+            self._permits.check_now(watcher, self.past())
+
+    def match(self, topic: Topic) -> None:
+        """Update a watch group for any snapshot install or large revision that it has not seen.
+
+        Call this before using the group's buffer.
+        """
+        if self._outdated and (known := self._outdated.pop(topic, None)) is not None:
+            self._topics.shrink(topic, 0)
+            for reader in topic.readers:
+                reader.fall_behind(known)
+            topic.readers.clear()
+        for revision, events, topics in self._unmatched:
+            if topics.pop(topic, False) and topic.readers:
+                _, start, end = topic.keys
+                found = events.between(start, end)
+                if found is not None and (wanted := topic.spec.wanted(found)):
+                    self._topics.buffer(topic, LargeChunk(revision, wanted))
+                    self._news[topic] = None
+
+    def on_abandoned(self, watcher: Watcher) -> None:
+        self._to_close.extend((watcher,))
+
+    def on_closed(self, watcher: Watcher) -> None:
+        topic = watcher.topic
+        del self._watchers[watcher]
+        self.weight -= topic.spec.weight()
+        for group in (self._behind, self._needing_leader, self._wanting_progress, topic.readers):
+            group.pop(watcher, None)
+        self._revoked.pop(watcher, None)
+        self._marks.discard(watcher)
+        self._permits.discard(watcher)
+        if watcher.next_chunk >= 0 and not watcher.is_idle:
+            self.on_buffer_read(topic)
+        self._topics.leave(topic)
+        if not topic.members:
+            self._news.pop(topic, None)
+            self.pages.discard(topic)
+
+    def on_buffer_read(self, topic: Topic) -> None:
+        """Note that a reader needs nothing more from its group's buffer."""
+        topic.unread -= 1
+        if not topic.unread:
+            self._topics.shrink(topic)
+
+    def on_fallen_behind(self, watcher: Watcher) -> None:
+        self.fell_behind += 1
+        self._behind[watcher] = None
+        self._to_wake.extend((watcher,))
+
+    def on_caught_up(self, watcher: Watcher) -> None:
+        del self._behind[watcher]
+        watcher.next_chunk = watcher.topic.end
+        watcher.topic.readers[watcher] = None
+
+    # -- internal methods
+
+    def _denied(self, spec: WatchSpec) -> RequestFailure | None:
+        if self._stopped is not None:
+            return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
+        limit = self.limit
+        if self.weight + spec.weight() > limit:
+            text = (
+                f"too many watches are open on this node (limit {limit}); use another node, "
+                "or give this node more memory"
+            )
+            return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
+        if spec.needs_leader and self._is_leaderless(self._alarm.now()):
+            text, retry_ms = "this node knows no leader", self.limits.retry_ms
+            return RequestFailure(
+                Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms
+            )
+        return None
+
+    @staticmethod
+    def _revoke(watcher: Watcher, refused: Refused) -> None:
+        watcher.end(refused.reason, refused.message)
+
+    def _review_rights(self, past: StateMachine) -> None:
+        if self._permits.review(past, AT_ONCE):
+            self._to_check.replace(self._permits.unchecked)
+
+    def _is_leaderless(self, now: float) -> bool:
+        return (now - self._led_at) * 1000 >= self.limits.watch_leaderless_ms
+
+    def _end_without_leader(self, watcher: Watcher) -> None:
+        if not self._is_led:
+            text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
+            watcher.end(Reason.NO_QUORUM, text)
+
+    def _end_at_shutdown(self, watcher: Watcher) -> None:
+        assert self._stopped is not None
+        watcher.end(Reason.SHUTTING_DOWN, self._stopped)
+
+    def _buffer(self, revision: Revision) -> None:
+        if revision.events.__class__ is CommandEvents:
+            self._buffer_large(revision, revision.events)
+            return
+        found: dict[Topic, list[Change]] = {}
+        for event in revision.events:
+            topics = self._topics.matching(event)
+            if topics:
+                change = Change(revision.revision, event, revision.user, revision.unix_ms)
+                for topic in topics:
+                    found.setdefault(topic, []).append(change)
+        for topic, changes in found.items():
+            if self._unmatched or self._outdated:
+                self.match(topic)
+            if not topic.readers:  # they have fallen behind since the events were matched
+                continue
+            chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
+            self._topics.buffer(topic, chunk)
+            self._news[topic] = None
+            self._bound(topic)
+
+    def _buffer_large(self, revision: Revision, events: CommandEvents) -> None:
+        self._unmatched.append((revision, events, OrderedDict.fromkeys(self._topics, True)))
+        self._matching.wake()
+
+    def _bound(self, topic: Topic) -> None:
+        limits, topics = self.limits, self._topics
+        if (
+            len(topic) > limits.watch_buffer_revisions
+            or topic.size_bytes > limits.watch_buffer_bytes
+        ) and not topic.has_large:
+            topics.shrink(topic, len(topic) // 2)
+        while topics.size_bytes > limits.watch_total_bytes:
+            oldest = next(iter(topics.buffering))
+            topics.shrink(oldest)
+            if topics.size_bytes > limits.watch_total_bytes:
+                topics.shrink(oldest, 0)
+
+    def _mark_before_compaction(self, watcher: Watcher) -> None:
+        """Send an idle watch a progress notification before its last revision is compacted."""
+        if watcher.sent_revision < self._marked_behind and watcher.is_idle:
+            self._mark(watcher)
+
+    def _check_progress(self, watcher: Watcher) -> None:
+        """Send a due progress notification, but only while the node knows a leader."""
+        if watcher.ended is None:
+            now = self.now()
+            is_due = now >= watcher.sent_at + watcher.progress_s
+            if is_due and self._is_led and watcher.is_idle:
+                self._mark(watcher)
+            self._plan_progress(watcher, now if is_due else watcher.sent_at)
+
+    def _plan_progress(self, watcher: Watcher, since: float) -> None:
+        step = watcher.progress_s / PROGRESS_STEPS
+        watcher.deadline = ceil((since + watcher.progress_s) / step) * step
+        self._marks.add(watcher)
+
+    def _mark(self, watcher: Watcher) -> None:
+        watcher.mark()
+        self._to_wake.extend((watcher,))
+
+    def _flush(self, now: float) -> None:
+        """Wake the watches that have new events, then pause in proportion to their number."""
+        limits = self.limits
+        woken = 0
+        for topic in self._news:
+            woken += len(topic.readers)
+            self._to_wake.extend(topic.readers)
+            if len(topic) > 1:
+                self._topics.shrink(topic)
+        self._news.clear()
+        pause_ms = min(limits.watch_gather_ms, woken * limits.watch_pause_ms)
+        self._flush_at = now + pause_ms / 1000
+
+    def _wake(self, watcher: Watcher) -> None:
+        watcher.is_due = True
+        watcher.wake()
+        self._scheduler.reserve(WAKE_S)

@@ -1,0 +1,1 @@
+"""The path of a write to the log: admission, forwarding, batching and retries."""

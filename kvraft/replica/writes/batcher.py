@@ -1,0 +1,512 @@
+"""The leader's command queue. It batches commands into log entries and sheds load when full."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence, Sized
+from math import inf
+from typing import NamedTuple
+
+from kvraft.consensus.interface import Applied, Consensus, Failure
+from kvraft.core.checks.rights import AccessDenial
+from kvraft.core.format.commands import (
+    Acquire,
+    As,
+    Attach,
+    Command,
+    Entry,
+    LeaseKeepAlive,
+    Outcome,
+    Reason,
+    RenewLeases,
+    assemble_entry,
+    encode_known,
+    rebinds,
+)
+from kvraft.core.format.layouts import value
+from kvraft.core.format.results import Result
+from kvraft.core.machine import StateMachine
+from kvraft.core.tables.access import AuditRecord
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
+from kvraft.replica.writes.catch_up import Throttle, is_slowed
+from kvraft.replica.writes.commit_delay import CommitDelay
+from kvraft.replica.writes.traits import EntryCosts, may_pass
+from kvraft.scheduling.window import Window
+
+OVERHEAD_BYTES = 64
+"""Memory used by a queued command in addition to its encoding."""
+
+# -- Admission control, based on the expected wait
+#
+# A command that waits for seconds will time out anyway. The leader therefore rejects new commands
+# if the expected wait, at the queue's recent drain rate, exceeds `queue_wait_ms` (Little's law). To
+# absorb short bursts, a queue that was recently empty accepts up to `queue_burst` commands
+# regardless of the wait (Nichols and Jacobson 2012, "Controlling Queue Delay").
+
+
+PACE_DECAY = 0.875
+"""Decay factor for the moving average of the queue's drain rate (about eight log entries)."""
+
+
+def goes_first(command: Command, machine: StateMachine) -> bool:
+    """Return whether a command may skip the queue. A keepalive for an unknown lease must not,
+    because the command that creates the lease may still be queued.
+    """
+    return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
+
+
+def renewed_by(command: Command) -> tuple[int, ...]:
+    """Return the IDs of the leases that a command renews. It must not be wrapped in `As`."""
+    if isinstance(command, LeaseKeepAlive):
+        return (command.lease_id,)
+    return command.lease_ids if isinstance(command, RenewLeases) else ()
+
+
+def will_queue(command: Command, machine: StateMachine) -> bool:
+    """Return whether a command is a lock request that will have to wait for its lock anyway.
+
+    The leader can delay such a request at no cost, and batch it with the lock's release.
+    """
+    if command.__class__ is As:
+        command = command.command
+    return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
+
+
+class Congestion:
+    """Estimates how fast the leader's command queue drains. Updated once per log entry."""
+
+    def __init__(self, limits: ReplicaLimits) -> None:
+        self._limits = limits
+        self._wait_s = limits.queue_wait_ms / 1000
+        self.command_s = limits.command_ms / 1000
+        """Estimated time in seconds that the leader needs per queued command."""
+        self._count = float(limits.batch_commands)
+        self._spent_s = self._count * self.command_s
+        self.at = -inf
+        """Time at which the last entry was proposed."""
+        self.behind = 0
+        """Number of commands in the last proposed entry; 0 if the queue was empty afterwards."""
+        self._backlog_since = inf
+        """Time at which the current backlog started; infinite if the queue has been emptied."""
+        self.room = 0
+        """Queue length at which new commands are rejected."""
+        self._update_room()
+
+    def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
+        """Update the estimate of the queue's drain rate after `batch` was proposed.
+
+        `more` says whether commands are still queued. Without a backlog, setting `at` is enough.
+        """
+        if self.behind:  # cap each sample, so that a single stall does not distort the drain rate
+            self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
+            self._count = self._count * PACE_DECAY + self.behind
+            self.command_s = self._spent_s / self._count
+        self.at = now
+        if more:
+            self.behind = len(batch)
+            self._backlog_since = min(self._backlog_since, now)
+            self._update_room()
+        else:
+            self.cleared()
+
+    def cleared(self) -> None:
+        self.behind = 0
+        self._backlog_since = inf
+        self._update_room()
+
+    def _update_room(self) -> None:
+        limits = self._limits
+        room = int(self._wait_s / self.command_s) if self.command_s > 0 else limits.queue_commands
+        if self.at - self._backlog_since < self._wait_s:
+            room = max(room, limits.queue_burst)
+        self.room = min(room, limits.queue_commands)
+
+
+# -- Batching: commands that arrive while an entry is in flight share the next entry
+#
+# Each caller gets exactly one response: a result, NOT_APPLIED if its command was never proposed, or
+# UNKNOWN if the command was proposed and its outcome is not known.
+
+
+RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
+"""An OVERLOAD error suggests the expected queue wait as the retry delay, within these bounds."""
+
+
+class _Waiting(Caller[Answer | RequestFailure]):
+    __slots__ = ("command", "encoded", "size")
+
+    def __init__(self, command: Command, encoded: bytes, deadline: float, done: Done) -> None:
+        self.deadline = deadline
+        self._done = done
+        self.command = command
+        self.encoded = encoded
+        self.size = len(encoded) + OVERHEAD_BYTES
+
+
+class InFlightEntry(NamedTuple):
+    """A proposed log entry, and the callers that wait for it."""
+
+    payload: bytes
+    entry: Entry
+    batch: list[_Waiting]
+    proposed_at: float
+    costs: EntryCosts
+    cost: int
+
+
+@value
+class AppliedBatch:
+    """The results of a log entry's commands, and the store's revision after each command."""
+
+    results: Sequence[Result]
+    revisions: Sequence[int]
+    audit: Sequence[AuditRecord] = ()
+
+
+class Batcher:
+    """The leader's command queue, and the log entries that are proposed but not yet applied."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        limits: ReplicaLimits,
+        *,
+        costs: Callable[[Sequence[EntryCosts]], EntryCosts],
+        may_gather: Callable[[Command], bool],
+        wake: Callable[[], None],
+        delay: CommitDelay,
+        window: Window,
+        now: Callable[[], float],
+        throttle: Throttle,
+        unix_ms: Callable[[], int],
+    ) -> None:
+        """Create an empty command queue.
+
+        `costs` creates an estimator for the time that a batch takes to apply. `may_gather` returns
+        whether a command can be delayed in order to form a larger batch. `unix_ms` returns the
+        wall-clock time for an entry, or 0.
+        """
+        self._consensus = consensus
+        self._limits = limits
+        self._costs = costs
+        self._may_still_gather = may_gather
+        self._wake = wake
+        self._delay, self._window, self._now = delay, window, now
+        self._throttle = throttle
+        self._unix_ms = unix_ms
+        self._first: OrderedDict[_Waiting, None] = OrderedDict()
+        """High-priority commands, such as keepalives, which are proposed before all others. While
+        other commands wait, they get half of each entry.
+        """
+        self.expiries_ms: dict[_Waiting, float] = {}
+        """For each queued keepalive, the cluster time at which its first lease would expire."""
+        self.stamp_ms = 0
+        """The timestamp of the last proposed entry."""
+        self._queue: OrderedDict[_Waiting, None] = OrderedDict()
+        self._congestion = Congestion(limits)
+        self.overloaded: RequestFailure | None = None
+        """The error for the last command rejected as OVERLOAD; cleared at each proposal or tick."""
+        self.deadlines: Deadlines[_Waiting] = Deadlines()
+        self.queue_bytes = 0
+        self._in_flight: list[InFlightEntry] = []
+        self._may_gather = True
+        """Whether all queued commands may be delayed to form a larger batch."""
+        self._gather_until = 0.0
+        self._nonce: _Waiting | None = None
+        self.entries = 0
+        self.commands = 0
+
+    def start_term(self, nonce: int, cluster_time_ms: int) -> None:
+        """Make this leader's first log entry unique, by adding a random number to it.
+
+        Nodes compare checksums of that entry to detect diverged logs. For compatibility, the number
+        is encoded as a keepalive for a nonexistent lock request, which all versions ignore.
+        """
+        encoded, command = encode_known(Attach((nonce,)))
+        self._nonce = _Waiting(command, encoded, inf, lambda _: None)
+        self.stamp_ms = cluster_time_ms
+
+    def submit(  # noqa: C901 - the hot path, where a further call would cost time
+        self,
+        command: Command,
+        deadline: float,
+        done: Done,
+        *,
+        first: bool = False,
+        gather_from: float | None = None,
+        expiry_ms: float = inf,
+    ) -> None:
+        """Queue a command, or reject it at once if it would wait too long.
+
+        `first` puts the command ahead of all normal commands. `gather_from` allows the command to
+        be delayed for batching, until `gather_ms` after the given time. `expiry_ms` is when the
+        first lease that the command renews would expire.
+        """
+        ahead, congestion = len(self._queue), self._congestion
+        if urgent := len(self._first):
+            ahead += urgent if first else min(urgent, ahead)
+        if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
+            beyond = ahead - self._limits.queue_commands
+            is_spare = beyond < self._limits.queue_spare_commands and (first or may_pass(command))
+            if not (is_spare or (first and self._has_urgent_room(0))):
+                done(self._refusal(ahead))
+                return
+        encoded, command = encode_known(command)
+        waiting = _Waiting(command, encoded, deadline, done)
+        beyond = self.queue_bytes + waiting.size - self._limits.queue_bytes
+        if beyond > 0:
+            is_spare = beyond <= self._limits.queue_spare_bytes and (first or may_pass(command))
+            if not (is_spare or (first and self._has_urgent_room(waiting.size))):
+                done(self._refusal(ahead))
+                return
+        if self._throttle.lacking and is_slowed(command):
+            slowed = self._throttle.admit(len(encoded), deadline, done)
+            if slowed is None:
+                return
+            waiting = _Waiting(command, encoded, deadline, slowed)
+        (self._first if first else self._queue)[waiting] = None
+        if expiry_ms < inf:
+            self.expiries_ms[waiting] = expiry_ms
+        if gather_from is None:
+            self._may_gather = False
+        elif not (ahead or urgent):
+            self._gather_until = gather_from + self._limits.gather_ms / 1000
+        self.deadlines.add(waiting)
+        self.queue_bytes += waiting.size
+
+    def _has_urgent_room(self, size: int) -> bool:
+        """Return whether a high-priority command of `size` bytes fits into the queue's reserve.
+
+        Only high-priority commands are counted. Other commands can use that reserve too, but must
+        not keep out the keepalives.
+        """
+        first, limits = self._first, self._limits
+        return (
+            len(first) < limits.queue_spare_commands
+            and size + sum([each.size for each in first]) <= limits.queue_spare_bytes
+        )
+
+    def flush(self, now: float, stamp_ms: int) -> None:
+        """Propose the queued commands, up to the limit on entries in flight."""
+        if now < self._gather_until and self.is_gathering:
+            return
+        while (self._first or self._queue) and self.may_propose():
+            delay, congestion, queued = self._delay, self._congestion, len(self._queue)
+            is_backlog = congestion.behind or self.queue_bytes >= self._limits.batch_bytes
+            if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
+                return
+            costs = self._costs([each.costs for each in self._in_flight])
+            batch, cost = self._take(now, costs)
+            if delay.is_active or queued >= self._limits.commit_delay_commands:
+                # A window's spacing already delays entries, so a commit delay would add nothing.
+                delay.proposed(now, queued - len(self._queue) if self._window.size == 1 else 0)
+            self.overloaded = None
+            is_left = bool(self._first or self._queue)
+            # Commands that did not fit into this entry are proposed without a batching delay.
+            self._may_gather = not is_left
+            if batch:
+                if is_left or congestion.behind:
+                    congestion.proposed(now, batch, more=is_left)
+                congestion.at = now
+                self._propose(stamp_ms, batch, now, costs, cost)
+
+    def may_propose(self) -> bool:
+        """Return whether the uncommitted log entries leave room for another proposal.
+
+        One extra entry may follow an entry with one command, unless the commit delay is active.
+        This saves a lock release from waiting for another client's request to commit. More entries
+        are allowed in flight only if the round trip to the followers is long.
+        """
+        flights, limits = self._in_flight, self._limits
+        count, least = len(flights), limits.entries_in_flight
+        if count < least or (
+            count == least and len(flights[-1].batch) <= 1 and not self._delay.is_active
+        ):
+            return True
+        return (
+            self._window.is_open(count)
+            and sum([len(each.payload) for each in flights]) < limits.window_bytes
+            and sum([each.cost for each in flights]) < limits.window_cost
+        )
+
+    @property
+    def is_gathering(self) -> bool:
+        """Whether the queued commands are being delayed to form a larger batch."""
+        count = len(self._first) + len(self._queue)
+        return self._may_gather and 0 < count < self._limits.batch_commands
+
+    def tick(self, now: float, stamp_ms: int) -> None:
+        """Propose an empty entry to advance the cluster's clock, unless an entry is in flight."""
+        if not self._in_flight:
+            self._propose(stamp_ms, [], now, self._costs(()), 0)
+
+    def known(self, payload: bytes) -> InFlightEntry | None:
+        """Return the in-flight entry with this payload, if this node proposed it."""
+        for flight in self._in_flight:
+            if flight.payload == payload:
+                return flight
+        return None
+
+    @property
+    def queued(self) -> int:
+        """The number of commands that wait to be proposed."""
+        return len(self._first) + len(self._queue)
+
+    @property
+    def idle(self) -> bool:
+        return not self._first and not self._queue and not self._in_flight
+
+    def expire(self, now: float) -> None:
+        """Fail timed-out commands. Their outcome is UNKNOWN if they were already proposed."""
+        for waiting in self.deadlines.take_due(now):
+            line = self._first if waiting in self._first else self._queue
+            if waiting in line:
+                del line[waiting]
+                self.expiries_ms.pop(waiting, None)
+                self.queue_bytes -= waiting.size
+                waiting.finish(late_unproposed())
+            else:
+                waiting.finish(late_proposed())
+
+    def clear_overload(self) -> None:
+        self.overloaded = None
+
+    def refuse_queued(self, failure: RequestFailure) -> None:
+        """Fail all unproposed commands with `failure`, whose outcome must be NOT_APPLIED."""
+        refused = (*self._first, *self._queue)
+        self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
+        self.expiries_ms.clear()
+        self._congestion.cleared()
+        self._may_gather, self.overloaded = True, None
+        for waiting in refused:
+            self._finish(waiting, failure)
+
+    def _refusal(self, ahead: int) -> RequestFailure:
+        limits, wait_ms = self._limits, int(ahead * self._congestion.command_s * 1000)
+        text = (
+            f"the write queue is too long: {ahead} commands are waiting, the queue holds "
+            f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms (limits: "
+            f"{limits.queue_commands} commands, {limits.queue_bytes} bytes, and "
+            f"{limits.queue_wait_ms} ms or the request's deadline)"
+        )
+        retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
+        failure = RequestFailure(
+            Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms
+        )
+        if ahead >= self._congestion.room:
+            self.overloaded = failure
+        return failure
+
+    def _take(self, now: float, costs: EntryCosts) -> tuple[list[_Waiting], int]:
+        """Dequeue the commands for one log entry, and return them with their estimated apply cost.
+
+        The high-priority queue and the normal queue share the entry, so neither can starve the
+        other. The first command of each queue always fits, even if it is as large as an entry.
+        """
+        limits, size, cost = self._limits, 0, 0
+        batch: list[_Waiting] = []
+        shares = [(self._queue, 1)]
+        if self._first:
+            shares = [(self._first, 2), *shares, (self._first, 1)]
+        for line, divisor in shares:
+            count, most_cost = -(-limits.batch_commands // divisor), limits.batch_cost // divisor
+            most_bytes = limits.batch_bytes // divisor
+            fitting = 0 if line is self._first else len(batch)
+            while line and len(batch) < count:
+                waiting = next(iter(line))
+                if waiting.deadline > now:
+                    more_cost, more_size = costs.of(waiting.command), len(waiting.encoded)
+                    is_over = size + more_size > most_bytes or cost + more_cost > most_cost
+                    if is_over and len(batch) > fitting:
+                        break
+                    size, cost = size + more_size, cost + more_cost
+                    batch.append(waiting)
+                del line[waiting]
+                self.queue_bytes -= waiting.size
+                if self.expiries_ms:
+                    self.expiries_ms.pop(waiting, None)
+                if waiting.deadline <= now:
+                    self._finish(waiting, late_unproposed())
+        return batch, cost
+
+    def _propose(
+        self, stamp_ms: int, batch: list[_Waiting], now: float, costs: EntryCosts, cost: int
+    ) -> None:
+        if self._window.size > 1:
+            cost += costs.expiries(stamp_ms)
+        self.commands += len(batch)
+        self.stamp_ms = stamp_ms
+        nonce, self._nonce = self._nonce, None
+        if nonce is not None:
+            batch = [nonce, *batch]
+        commands = tuple([waiting.command for waiting in batch])
+        encoded = [waiting.encoded for waiting in batch]
+        entry = Entry(stamp_ms, commands, self._unix_ms())
+        payload = assemble_entry(
+            stamp_ms, encoded, rebinds=rebinds(commands), unix_ms=entry.unix_ms
+        )
+        flight = InFlightEntry(payload, entry, batch, now, costs, cost)
+        self._in_flight.append(flight)
+        self._window.on_started(now)
+        self.entries += 1
+
+        def done(outcome: Applied | Failure) -> None:
+            self._in_flight = [other for other in self._in_flight if other is not flight]
+            if isinstance(outcome, Applied):
+                self._window.on_finished(self._now() - now, self._consensus.round_trip_s)
+            elif nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
+                self._nonce = nonce
+            if self._first or self._queue:  # more commands are queued, and may be ready to propose
+                if self._may_gather:  # stop delaying lock requests once their lock is free
+                    self._may_gather = all(
+                        self._may_still_gather(each.command) for each in self._queue
+                    )
+                if not self.is_gathering:
+                    self._wake()
+            self._answer(batch, outcome)
+
+        self._consensus.propose(payload, done)
+
+    def _answer(self, batch: list[_Waiting], outcome: Applied | Failure) -> None:
+        if isinstance(outcome, Failure):
+            failure = proposal_failed(outcome)
+            for waiting in batch:
+                self._finish(waiting, failure)
+            return
+        applied = outcome.result
+        assert isinstance(applied, AppliedBatch), "apply answers with a batch"
+        index, forget = outcome.index, self.deadlines.discard
+        denials: list[AccessDenial | None] = [None] * len(batch)
+        for record in applied.audit:
+            if record.is_denial and record.refused is not None:
+                denials[record.position] = AccessDenial(record.refused, record.requirement)
+        answers = zip(batch, applied.results, applied.revisions, denials, strict=True)
+        for waiting, result, revision, denial in answers:
+            forget(waiting)
+            waiting.finish(Answer(result, revision, index, denial))
+
+    def _finish(self, waiting: _Waiting, outcome: Answer | RequestFailure) -> None:
+        self.deadlines.discard(waiting)
+        waiting.finish(outcome)
+
+
+def proposal_failed(failure: Failure) -> RequestFailure:
+    if failure is Failure.LEADERSHIP_LOST:
+        text = "leadership was lost after the command was proposed"
+        return RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+    if failure is Failure.NOT_LEADER:
+        return RequestFailure(
+            Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node is no longer the leader"
+        )
+    return RequestFailure(
+        Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is reachable"
+    )
+
+
+def late_unproposed() -> RequestFailure:
+    text = "the deadline passed before the command was proposed"
+    return RequestFailure(Reason.DEADLINE, Outcome.NOT_APPLIED, text)
+
+
+def late_proposed() -> RequestFailure:
+    text = "the deadline passed after the command was proposed"
+    return RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text)

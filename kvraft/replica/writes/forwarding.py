@@ -1,0 +1,496 @@
+"""Forwards commands from followers to the leader, and returns the leader's responses."""
+
+import struct
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import replace
+from enum import IntEnum
+from math import inf
+from typing import NamedTuple
+
+from kvraft.consensus.interface import Consensus
+from kvraft.core.checks.rights import AccessDenial
+from kvraft.core.format.access_commands import GRANTS
+from kvraft.core.format.commands import (
+    Command,
+    Configure,
+    Outcome,
+    Reason,
+    decode_command,
+    encode_command,
+)
+from kvraft.core.format.layouts import CodecError, Reader, value
+from kvraft.core.format.results import Refused, decode_result, encode_result
+from kvraft.core.format.versions import records_replacements
+from kvraft.problems import Problem
+from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
+from kvraft.replica.stats.activity import Activity
+from kvraft.replica.writes.batcher import late_proposed
+from kvraft.replica.writes.traits import may_pass
+
+# -- Messages between replicas
+#
+# A message has a kind byte, a version byte and a body. Malformed messages raise `CodecError`.
+
+
+VERSION = 1
+
+
+class _Kind(IntEnum):
+    FORWARD = 1
+    ANSWER = 2
+    FAILURE = 3
+    HASH = 4
+    ROOM = 5
+    REPORT = 6  # added in cluster version 4
+    EXTENDED_REPORT = 7  # sent only to peers that support version 5
+    ANSWER_WITH_DENIAL = 8  # only cluster version 5 has access control
+    REPORT_WITH_ACTIVITY = 9  # sent only to peers that support version 6
+    ENFORCING = 10  # sent only to peers that support version 6
+    STILL_HASHING = 11  # sent only to peers that support version 6
+
+
+_HEAD = struct.Struct("<BB")
+_FORWARD_HEAD = struct.Struct("<BBQI")
+_ANSWER_HEAD = struct.Struct("<BBQqQ")
+_DENIED_HEAD = struct.Struct("<BBQiHHH")
+_HASH_HEAD = struct.Struct("<BBQQqB")
+_REPORT_HEAD = struct.Struct("<BBQQBH")
+_EXTENSION_HEAD = struct.Struct("<BBq?H")
+_ACTIVITY_HEAD = struct.Struct("<BBdQQQd")
+_DENIAL_HEAD = struct.Struct("<BBII")
+_ENFORCING = struct.Struct("<BBQ?")
+_DIGEST_BYTES = (0, 32)
+
+
+@value
+class Forward:
+    """A client command that a follower forwards to the leader, with its remaining deadline."""
+
+    request_id: int
+    left_ms: int
+    command: Command
+
+
+@value
+class ForwardReply:
+    """The leader's response to a forwarded command."""
+
+    request_id: int
+    outcome: Answer | RequestFailure
+
+
+@value
+class HashReport:
+    """A message with a node's state hash. `nonce` identifies the request that asked for it."""
+
+    nonce: int
+    index: int
+    revision: int
+    digest: str
+    """The hash in hexadecimal. Empty if overload or a snapshot install prevented hashing."""
+
+
+@value
+class StillHashing:
+    """Tells the peers once per second that the sender is computing a state hash."""
+
+
+@value
+class HasRoom:
+    """Tells the leader that the sender has enough free disk space to take over leadership."""
+
+
+@value
+class Report:
+    """A member's periodic report of its capacity and health."""
+
+    memory_limit: int = 0
+    """The sender's memory limit in bytes; 0 if unknown."""
+    state_limit: int = 0
+    """The sender's configured limit on the total size of keys and values."""
+    reaches_majority: bool = False
+    problems: tuple[Problem, ...] = ()
+    """The sender's warnings, as `kvraft status` shows them."""
+    free_disk_bytes: int | None = None
+    """The free space on the sender's disk; None if unknown. Release 0.3 does not send it."""
+    waits: tuple[tuple[str, str], ...] = ()
+    """The members whose promotion or replacement is waiting, each with the reason. Only the leader
+    sends this list.
+    """
+    is_peer_port_open: bool = False
+    """Whether other hosts can use the sender's peer port without a node's certificate."""
+    activity: Activity | None = None
+    """The sender's work since its previous report. Releases before 0.5 do not send it."""
+
+
+@value
+class Enforcing:
+    """Confirms that access control is on at the sender, and stays on there after a crash."""
+
+    index: int
+    """The index of the sender's last applied entry."""
+    is_required: bool
+    """Whether the sender runs with `--require-access-control`."""
+
+
+PeerMessage = Forward | ForwardReply | HashReport | StillHashing | HasRoom | Report | Enforcing
+
+
+def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
+    """Encode a peer message. Set `with_codes` to False for peers too old for warning codes."""
+    match message:
+        case Forward():
+            head = _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
+            return head + encode_command(message.command)
+        case ForwardReply():
+            return _encode_reply(message.request_id, message.outcome)
+        case HashReport():
+            digest = bytes.fromhex(message.digest)
+            fields = (message.nonce, message.index, message.revision, len(digest))
+            return _HASH_HEAD.pack(_Kind.HASH, VERSION, *fields) + digest
+        case StillHashing() | HasRoom():
+            kind = _Kind.ROOM if isinstance(message, HasRoom) else _Kind.STILL_HASHING
+            return _HEAD.pack(kind, VERSION)
+        case Report():
+            return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
+        case Enforcing():
+            return _ENFORCING.pack(_Kind.ENFORCING, VERSION, message.index, message.is_required)
+
+
+def _encode_activity(report: Report) -> bytes:
+    if report.activity is None:
+        return b""
+    return _ACTIVITY_HEAD.pack(_Kind.REPORT_WITH_ACTIVITY, VERSION, *report.activity)
+
+
+def _encode_report(report: Report, *, with_codes: bool) -> bytes:
+    texts = b"\0".join((each if with_codes else str(each)).encode() for each in report.problems)
+    limits = (report.memory_limit, report.state_limit, report.reaches_majority)
+    plain = _REPORT_HEAD.pack(_Kind.REPORT, VERSION, *limits, len(texts)) + texts
+    if report.free_disk_bytes is None and not report.waits and not report.is_peer_port_open:
+        return plain
+    free = -1 if report.free_disk_bytes is None else report.free_disk_bytes
+    waits = "\0".join(text for pair in report.waits for text in pair).encode()
+    fields = (free, report.is_peer_port_open, len(waits))
+    return _EXTENSION_HEAD.pack(_Kind.EXTENDED_REPORT, VERSION, *fields) + waits + plain
+
+
+def _encode_reply(request_id: int, outcome: Answer | RequestFailure) -> bytes:
+    if isinstance(outcome, RequestFailure):
+        return _encode_failure(request_id, outcome)
+    head = _ANSWER_HEAD.pack(_Kind.ANSWER, VERSION, request_id, outcome.revision, outcome.index)
+    if outcome.denial is None:
+        return head + encode_result(outcome.result)
+    refused, need = outcome.denial
+    why, needs = encode_result(refused), GRANTS.encode(() if need is None else (need,))
+    front = _DENIAL_HEAD.pack(_Kind.ANSWER_WITH_DENIAL, VERSION, len(why), len(needs))
+    return b"".join((front, why, needs, head, encode_result(outcome.result)))
+
+
+def _encode_failure(request_id: int, failure: RequestFailure) -> bytes:
+    reason = f"{failure.reason}/{failure.outcome}".encode()
+    text = str(failure).encode()[:4096]  # the text includes the error's advice to the client
+    leader = (failure.leader or "").encode()
+    retry = -1 if failure.retry_after_ms is None else failure.retry_after_ms
+    head = _DENIED_HEAD.pack(
+        _Kind.FAILURE, VERSION, request_id, retry, len(reason), len(text), len(leader)
+    )
+    return head + reason + text + leader
+
+
+def decode(data: bytes) -> PeerMessage:
+    """Decode a message; raise `CodecError` if it is malformed."""
+    try:
+        kind, version = _HEAD.unpack_from(data)
+        if version != VERSION:
+            raise CodecError(f"unsupported peer message version {version}; expected {VERSION}")
+        return _decode_body(kind, data)
+    except (struct.error, UnicodeDecodeError, ValueError) as error:
+        if isinstance(error, CodecError):
+            raise
+        raise CodecError(f"malformed peer message of {len(data)} bytes: {error}") from error
+
+
+def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one for each kind
+    match kind:
+        case _Kind.FORWARD:
+            _, _, request_id, left_ms = _FORWARD_HEAD.unpack_from(data)
+            return Forward(request_id, left_ms, decode_command(data[_FORWARD_HEAD.size :]))
+        case _Kind.ANSWER:
+            _, _, request_id, revision, index = _ANSWER_HEAD.unpack_from(data)
+            result = decode_result(data[_ANSWER_HEAD.size :])
+            return ForwardReply(request_id, Answer(result, revision, index))
+        case _Kind.FAILURE | _Kind.ANSWER_WITH_DENIAL:
+            return _decode_failure(data) if kind == _Kind.FAILURE else _decode_denial(data)
+        case _Kind.HASH:
+            _, _, nonce, index, revision, size = _HASH_HEAD.unpack_from(data)
+            digest = data[_HASH_HEAD.size :]
+            if size not in _DIGEST_BYTES or len(digest) != size:
+                raise CodecError(f"invalid state hash: {len(digest)} bytes, declared length {size}")
+            return HashReport(nonce, index, revision, digest.hex())
+        case _Kind.STILL_HASHING:
+            return StillHashing()
+        case _Kind.ROOM:
+            return HasRoom()
+        case _Kind.REPORT | _Kind.EXTENDED_REPORT | _Kind.REPORT_WITH_ACTIVITY:
+            return _decode_any_report(data)
+        case _Kind.ENFORCING:
+            return Enforcing(*_ENFORCING.unpack(data)[2:])
+        case _:
+            raise CodecError(f"unknown peer message type {kind}")
+
+
+def _decode_any_report(data: bytes) -> Report:
+    activity = None
+    if data[0] == _Kind.REPORT_WITH_ACTIVITY:
+        activity = Activity._make(_ACTIVITY_HEAD.unpack_from(data)[2:])
+        data = data[_ACTIVITY_HEAD.size :]
+    kind, _ = _HEAD.unpack_from(data)
+    report = _decode_report(data) if kind == _Kind.REPORT else _decode_extended_report(data)
+    return replace(report, activity=activity)
+
+
+def _decode_report(data: bytes) -> Report:
+    _, _, memory_limit, state_limit, reaches_majority, size = _REPORT_HEAD.unpack_from(data)
+    texts = data[_REPORT_HEAD.size :]
+    if len(texts) != size:
+        raise CodecError(f"malformed peer status report: expected {size} bytes, got {len(texts)}")
+    problems = tuple(map(Problem.decode, texts.decode().split("\0"))) if texts else ()
+    return Report(memory_limit, state_limit, bool(reaches_majority), problems)
+
+
+def _decode_extended_report(data: bytes) -> Report:
+    _, _, free, is_open, size = _EXTENSION_HEAD.unpack_from(data)
+    end = _EXTENSION_HEAD.size + size
+    texts = data[_EXTENSION_HEAD.size : end].decode().split("\0") if size else []
+    waits = tuple(zip(texts[::2], texts[1::2], strict=True))
+    free_bytes = None if free < 0 else free
+    plain = _decode_report(data[end:])
+    return replace(plain, free_disk_bytes=free_bytes, waits=waits, is_peer_port_open=is_open)
+
+
+def _decode_denial(data: bytes) -> ForwardReply:
+    _, _, why_size, needs_size = _DENIAL_HEAD.unpack_from(data)
+    middle = _DENIAL_HEAD.size + why_size
+    refused = decode_result(data[_DENIAL_HEAD.size : middle])
+    needs = GRANTS.read(Reader(data[middle : middle + needs_size], "denial"))
+    reply = _decode_body(_Kind.ANSWER, data[middle + needs_size :])
+    if not isinstance(refused, Refused):
+        raise CodecError("malformed response from the leader: its denial is not an error")
+    assert isinstance(reply, ForwardReply), "this kind of message is a reply"
+    assert isinstance(reply.outcome, Answer), "this kind of reply is an answer"
+    denial = AccessDenial(refused, needs[0] if needs else None)
+    return ForwardReply(reply.request_id, replace(reply.outcome, denial=denial))
+
+
+def _decode_failure(data: bytes) -> ForwardReply:
+    _, _, request_id, retry, reason_size, text_size, leader_size = _DENIED_HEAD.unpack_from(data)
+    at = _DENIED_HEAD.size
+    if len(data) != at + reason_size + text_size + leader_size:
+        raise CodecError("malformed error response from the leader: its length fields are wrong")
+    reason, _, outcome = data[at : at + reason_size].decode().partition("/")
+    at += reason_size
+    text = data[at : at + text_size].decode(errors="replace")
+    leader = data[at + text_size :].decode()
+    failure = RequestFailure(
+        Reason(reason), Outcome(outcome), text, leader or None, None if retry < 0 else retry
+    )
+    return ForwardReply(request_id, failure)
+
+
+# -- Responses to followers
+#
+# The responses for one log entry can total hundreds of megabytes, far more than a peer connection
+# can buffer. Responses that do not fit wait here, and are encoded later to avoid copying values.
+
+
+class _Held(NamedTuple):
+    reply: ForwardReply
+    until: float
+    """The caller's deadline, after which the response is dropped."""
+
+
+class Answers:
+    """The leader's responses that are waiting for buffer space on a follower's connection."""
+
+    def __init__(self, consensus: Consensus, limits: ReplicaLimits) -> None:
+        self._consensus = consensus
+        self._small_bytes = limits.small_answer_bytes
+        self._held: dict[str, deque[_Held]] = {}
+
+    def send(self, peer: str, reply: ForwardReply, until: float) -> None:
+        """Send a response now, or queue it until the connection has buffer space."""
+        message = encode(reply)
+        if len(message) <= self._small_bytes:
+            self._consensus.send_to_peer(peer, message)
+        elif peer in self._held or not self._consensus.send_to_peer(peer, message, bulk=True):
+            self._held.setdefault(peer, deque()).append(_Held(reply, until))
+
+    def step(self, now: float) -> None:
+        """Send queued responses while there is buffer space, and drop the expired responses."""
+        for peer, held in list(self._held.items()):
+            while held and (held[0].until <= now or self._takes(peer, held[0].reply)):
+                held.popleft()
+            if not held:
+                del self._held[peer]
+
+    def on_peer_lost(self, peer: str) -> None:
+        """Drop the queued responses for a follower that has disconnected."""
+        self._held.pop(peer, None)
+
+    def _takes(self, peer: str, reply: ForwardReply) -> bool:
+        return self._consensus.send_to_peer(peer, encode(reply), bulk=True)
+
+
+# -- Commands to the leader
+#
+# A command is forwarded only once. If the connection to the leader breaks, the command's outcome is
+# UNKNOWN, because the leader may have proposed it.
+
+
+LEFT_MAX_MS = (1 << 32) - 1
+"""Longest timeout that can be encoded in a forwarded command (49 days)."""
+
+
+class _Sent(Caller[Answer | RequestFailure]):
+    """A forwarded command. Only a response from the peer that received it is accepted."""
+
+    __slots__ = ("peer", "request_id")
+
+    def __init__(self, request_id: int, peer: str, deadline: float, done: Done) -> None:
+        super().__init__(deadline, done)
+        self.request_id = request_id
+        self.peer = peer
+
+
+class Forwarder:
+    """Forwards commands to the leader, and tracks them until the leader responds."""
+
+    def __init__(self, consensus: Consensus, limits: ReplicaLimits, first_id: int) -> None:
+        """Forwarded commands are numbered from `first_id`, which must be random.
+
+        Otherwise, after a restart, a late response to an old command could match a new command.
+        """
+        self._consensus = consensus
+        self._limits = limits
+        self._next_id = first_id
+        self.answers = Answers(consensus, limits)
+        """Responses to the commands that other nodes have forwarded to this node."""
+        self.deadlines: Deadlines[_Sent] = Deadlines()
+        self._sent: dict[int, _Sent] = {}
+        self._broken: set[str] = set()
+        """Peers that lost a connection to this node, and may not be fully reconnected yet."""
+        self.forwarded = 0
+        self._leader: str | None = None
+        self._silent_at = inf
+        """Time at which this node stops waiting for responses from former leaders."""
+
+    @property
+    def unanswered(self) -> int:
+        """The number of forwarded commands that wait for the leader's response."""
+        return len(self._sent)
+
+    def forward(
+        self,
+        leader: str,
+        command: Command,
+        *,
+        now: float,
+        deadline: float,
+        done: Done,
+        is_urgent: bool = False,
+    ) -> None:
+        """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent.
+
+        Other commands cannot use up the room for an urgent one, which may overtake them.
+        """
+        beyond = len(self._sent) - self._limits.forwarded
+        if (
+            beyond >= 0
+            and not is_urgent
+            and (beyond >= self._limits.queue_spare_commands or not may_pass(command))
+        ):
+            limit = self._limits.forwarded
+            text = f"too many forwarded requests are waiting for the leader (limit {limit})"
+            done(
+                RequestFailure(
+                    Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100
+                )
+            )
+            return
+        if isinstance(command, Configure) and not self._reads_force(leader):
+            command = replace(command, is_forced=False)
+        self._next_id += 1
+        left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
+        message = encode(Forward(self._next_id, left_ms, command))
+        # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
+        send = self._consensus.send_to_peer
+        if self._is_broken(leader) or not (
+            send(leader, message, bulk=True) or (is_urgent and send(leader, message))
+        ):
+            text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
+            done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
+            return
+        self.forwarded += 1
+        sent = self._sent[self._next_id] = _Sent(self._next_id, leader, deadline, done)
+        self.deadlines.add(sent)
+
+    def _reads_force(self, leader: str) -> bool:
+        """Return whether the leader's release can decode the `force` flag of a member removal.
+
+        A leader of release 0.3 removes the member without that flag.
+        """
+        hello = self._consensus.known_peers().get(leader)
+        return hello is not None and records_replacements(hello.command_version)
+
+    def on_reply(self, peer: str, reply: ForwardReply) -> None:
+        """Pass the leader's response to the caller, unless it is late or from the wrong peer."""
+        sent = self._sent.get(reply.request_id)
+        if sent is not None and sent.peer == peer:
+            self._finish([sent], reply.outcome)
+
+    def on_peer_lost(self, peer: str) -> None:
+        """Fail all commands that were forwarded to a disconnected peer, as UNKNOWN."""
+        self._broken.add(peer)
+        self.answers.on_peer_lost(peer)
+        text = f"the connection to the leader {peer} broke after the command was forwarded"
+        self._give_up(peer, text)
+
+    def on_following(self, leader: str | None, now: float) -> None:
+        """Start the timeout for commands that were forwarded to the previous leader."""
+        self._leader, self._silent_at = leader, now + self._limits.deposed_ms / 1000
+
+    def step(self, now: float) -> None:
+        """Send queued responses, and fail commands that a former leader did not answer in time."""
+        self.answers.step(now)
+        if now >= self._silent_at:
+            self._silent_at = inf
+            for peer in {sent.peer for sent in self._sent.values()} - {self._leader}:
+                text = f"the former leader {peer} did not respond to the forwarded command"
+                self._give_up(peer, text)
+
+    def _give_up(self, peer: str, text: str) -> None:
+        failure = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
+        lost = [sent for sent in self._sent.values() if sent.peer == peer]
+        self._finish(lost, failure)
+
+    def expire(self, now: float) -> None:
+        self._finish(self.deadlines.take_due(now), late_proposed())
+
+    @property
+    def idle(self) -> bool:
+        return not self._sent
+
+    def _is_broken(self, leader: str) -> bool:
+        if leader in self._broken:
+            peers = self._consensus.status().peers
+            self._broken -= {peer.name for peer in peers if peer.connected}
+        return leader in self._broken
+
+    def _finish(self, requests: Iterable[_Sent], outcome: Answer | RequestFailure) -> None:
+        for sent in requests:
+            self.deadlines.discard(sent)
+            self._sent.pop(sent.request_id, None)
+            sent.finish(outcome)

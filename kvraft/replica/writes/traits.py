@@ -1,0 +1,300 @@
+"""Properties of each command type for the leader: its cost, its use of space, and its priority."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple, get_args
+
+from kvraft.core.format.access_commands import AccessCommand, Caller, LoginCommand
+from kvraft.core.format.commands import (
+    Acquire,
+    ActionKind,
+    As,
+    Attach,
+    Bootstrap,
+    Command,
+    CompareAndSet,
+    Configure,
+    Confirm,
+    Delete,
+    DeleteRange,
+    DetachingUpdate,
+    Get,
+    GetRange,
+    GuardPrefix,
+    HashMarker,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    MemberDisk,
+    NameCluster,
+    Operation,
+    Put,
+    RaiseRevision,
+    Release,
+    RenewLeases,
+    Request,
+    Resolve,
+    SessionClose,
+    SessionOpen,
+    SetDefaults,
+    SetInvariant,
+    SetLimits,
+    Txn,
+    Update,
+    Upgrade,
+)
+from kvraft.core.format.conditions import Condition, Target, clauses_of
+from kvraft.core.format.etcd_commands import (
+    Compact,
+    EtcdDelete,
+    EtcdLeaseGrant,
+    EtcdOperation,
+    EtcdPut,
+    EtcdRange,
+    EtcdTxn,
+)
+from kvraft.core.format.limits import RENEWAL_CHECKED_KEYS
+from kvraft.core.machine import StateMachine
+
+# -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
+
+
+JSON_BYTES_A_COST = 4_096
+"""Parsing and serializing this many bytes of JSON takes as long as one put (0.2 ms)."""
+COPIED_BYTES_A_COST = 65_536
+"""Copying this many bytes into a new value takes as long as one put (0.2 ms)."""
+ENTRIES_A_COST = 40
+"""Reading this many keys in a range takes as long as one put (0.2 ms)."""
+CLAUSES_A_COST = 4
+"""Number of simple (non-JSON) comparisons that take as long to evaluate as one put."""
+NAMES_A_COST = 16
+"""Number of lock queue insertions or removals that take as long as one put (0.2 ms)."""
+PLACES_A_COST = 40
+"""Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
+RENEWALS_A_COST = 8
+"""Number of lease renewals, including their responses, that take as long as one put (0.2 ms)."""
+STEPS_A_COST = 200
+"""Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
+CHECKED_KEYS_A_COST = 500
+"""Number of a lease's keys whose rights can be checked in the time of one put (0.2 ms)."""
+JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
+
+
+class EntryCosts:
+    """Estimates the cost of applying each command of one log entry, where a put costs 1.
+
+    `wide` is the cost of a command that can touch thousands of keys. The cost of an update depends
+    on the value's size, so the estimator also tracks values written earlier in the same entry,
+    and in the `earlier` entries that are still in flight.
+    """
+
+    def __init__(
+        self, machine: StateMachine, wide: int, earlier: Sequence["EntryCosts"] = ()
+    ) -> None:
+        self._machine = machine
+        self._earlier = [each._given for each in earlier]  # noqa: SLF001 - the same class
+        self._wide = wide
+        self._given: dict[bytes, int] = {}
+        self._caller: Caller | None = None  # of the latest command that had one
+
+    def of(self, command: Command | Operation | EtcdOperation) -> int:
+        condition = 0
+        if command.__class__ is As:
+            self._caller, command = command.caller, command.command
+        if isinstance(command, Request):
+            if command.condition is not None:
+                condition = self._condition(command.condition)
+            command = command.mutation
+        if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
+            attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)
+            keys = self._machine.checked_keys(self._caller, lease_id, attaches=attaches)
+            condition += keys // CHECKED_KEYS_A_COST
+        if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
+            key = command.key
+            self._given[key] = self._given.get(key, 0) + len(command.value)
+            return condition + 1
+        cost = TRAITS[command.__class__].cost
+        return condition + (1 if cost is None else cost(self, command))
+
+    def expiries(self, stamp_ms: int) -> int:
+        """Return the cost of the lease expiries that an entry performs before its commands."""
+        most = self._machine.limits.expiries_per_entry
+        return self._wide * min(self._machine.count_due_leases(stamp_ms), most) // most
+
+    def txn(self, command: Txn) -> int:
+        """Return a transaction's cost. Both branches count, because either branch may run."""
+        operations = (*command.then, *command.orelse)
+        return self._condition(command.condition) + sum(map(self.of, operations))
+
+    def etcd_txn(self, command: EtcdTxn) -> int:
+        """Return the cost of an etcd transaction: its comparisons plus its costlier branch."""
+        cost = len(command.compares) // CLAUSES_A_COST
+        for compare in command.compares:
+            if compare.range_end:
+                cost += self._wide
+        return cost + max(1, sum(map(self.of, command.success)), sum(map(self.of, command.failure)))
+
+    def etcd_delete(self, command: EtcdDelete) -> int:
+        return self._wide if command.range_end else 1
+
+    def update(self, command: Update) -> int:
+        """Return the cost of an update, which grows with the size of the value."""
+        given, is_json, copies = 0, False, False
+        for action in command.actions:
+            if isinstance(action.operand, bytes):
+                given += len(action.operand)
+            is_json |= action.kind in JSON_ACTIONS
+            copies |= action.kind is ActionKind.APPEND
+        if given:
+            self._given[command.key] = self._given.get(command.key, 0) + given
+        if is_json:
+            return 1 + self._value_bytes(command.key) // JSON_BYTES_A_COST
+        return 1 + (self._value_bytes(command.key) // COPIED_BYTES_A_COST if copies else 0)
+
+    def get_range(self, command: GetRange) -> int:
+        return 1 + min(self._wide, command.limit // ENTRIES_A_COST)
+
+    def wide(self, _command: DeleteRange | AccessCommand) -> int:
+        return self._wide
+
+    def end_lease(self, command: LeaseRevoke | Release) -> int:
+        """Return the cost of revoking a lease, which grows with the lease's keys and locks."""
+        if isinstance(command, Release) and not command.end_lease:
+            return 1
+        return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_A_COST)
+
+    def acquire(self, command: Acquire) -> int:
+        """Return the cost of a lock request, including any deadlock detection that it causes."""
+        machine, cost = self._machine, 1 + len(command.names) // NAMES_A_COST
+        if not command.owner or not machine.has_places(command.owner):
+            return cost
+        return cost + min(machine.place_count, machine.limits.deadlock_steps) // STEPS_A_COST
+
+    def attach(self, command: Attach) -> int:
+        return 1 + len(command.places) // PLACES_A_COST
+
+    def renewals(self, command: RenewLeases) -> int:
+        """Return the cost of renewing leases, including the check of the caller's rights."""
+        cost = 1 + len(command.lease_ids) // RENEWALS_A_COST
+        if self._caller is None:
+            return cost
+        checked = partial(self._machine.checked_keys, self._caller, attaches=False)
+        keys = min(sum(map(checked, command.lease_ids)), RENEWAL_CHECKED_KEYS)
+        return cost + keys // CHECKED_KEYS_A_COST
+
+    def _condition(self, condition: Condition | None) -> int:
+        """Return the cost of evaluating a condition, counting JSON parsing once per key."""
+        clauses = clauses_of(condition)
+        as_json = {each.key for each in clauses if each.pointer or each.target is Target.JSON}
+        read = sum(self._value_bytes(key) // JSON_BYTES_A_COST for key in as_json)
+        return len(clauses) // CLAUSES_A_COST + read
+
+    def _value_bytes(self, key: bytes) -> int:
+        found = self._machine.get(key)
+        sizes = [given.get(key, 0) for given in self._earlier]
+        return self._given.get(key, 0) + max([0 if found is None else len(found.value), *sizes])
+
+
+# -- Commands that add data
+#
+# Sessions, stored write results and lock requests have separate limits, and do not count toward the
+# store's size. So even in a full store, a client can open a session or lock in order to delete.
+
+
+FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
+"""Update actions that never make a value larger."""
+
+
+def takes_space(command: Command | Operation | EtcdOperation) -> bool:
+    """Return whether a command can increase the amount of stored data."""
+    takes = TRAITS[command.__class__].takes_space
+    return takes if isinstance(takes, bool) else takes(command)
+
+
+def _update_grows(command: Update) -> bool:
+    return any(action.kind not in FREEING for action in command.actions)
+
+
+def _txn_grows(command: Txn) -> bool:
+    return any(map(takes_space, (*command.then, *command.orelse)))
+
+
+def _etcd_txn_grows(command: EtcdTxn) -> bool:
+    return any(map(takes_space, command.success + command.failure))
+
+
+def _is_set(command: GuardPrefix | SetInvariant) -> bool:
+    return not command.is_removal
+
+
+def may_pass(command: Command) -> bool:
+    """Return whether a command is accepted even when the leader is overloaded."""
+    if command.__class__ is As:
+        command = command.command
+    mutation = command.mutation if isinstance(command, Request) else command
+    return TRAITS[mutation.__class__].passes
+
+
+# -- The table
+
+
+class Traits(NamedTuple):
+    """How the leader admits, orders and batches one type of command."""
+
+    call: str = ""
+    """The command's protobuf field name in the pipeline RPC; empty if not supported there."""
+    passes: bool = False
+    """Whether the leader accepts the command even when overloaded, like a keepalive or a release.
+    This does not imply priority: a release must not overtake commands that need its lock or lease.
+    """
+    is_urgent: bool = False
+    """Whether the command may skip the leader's queue, as keepalives do."""
+    takes_space: bool | Callable[[Any], bool] = False
+    cost: Callable[[EntryCosts, Any], int] | None = None
+    """The function that estimates the command's apply cost. None means the cost of a put."""
+
+
+TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
+    As: Traits(takes_space=lambda it: takes_space(it.command)),
+    # A revocation must work in an overloaded or full store. The access state has its own bounds.
+    **dict.fromkeys(get_args(AccessCommand), Traits(passes=True, cost=EntryCosts.wide)),
+    **dict.fromkeys(get_args(LoginCommand), Traits(passes=True)),
+    Request: Traits(takes_space=lambda it: takes_space(it.mutation)),
+    Txn: Traits("txn", takes_space=_txn_grows, cost=EntryCosts.txn),
+    Get: Traits(),
+    GetRange: Traits(cost=EntryCosts.get_range),
+    Put: Traits("put", takes_space=True),
+    CompareAndSet: Traits("compare_and_set", takes_space=True),
+    Update: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
+    DetachingUpdate: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
+    Delete: Traits("delete"),
+    DeleteRange: Traits("delete", cost=EntryCosts.wide),
+    EtcdPut: Traits(takes_space=True),
+    EtcdDelete: Traits(cost=EntryCosts.etcd_delete),
+    EtcdRange: Traits(),
+    EtcdTxn: Traits(takes_space=_etcd_txn_grows, cost=EntryCosts.etcd_txn),
+    EtcdLeaseGrant: Traits(takes_space=True),
+    Compact: Traits(),
+    SetInvariant: Traits(takes_space=_is_set),
+    GuardPrefix: Traits(takes_space=_is_set),
+    LeaseGrant: Traits("grant", takes_space=True),
+    LeaseKeepAlive: Traits("keep_alive", passes=True, is_urgent=True),
+    RenewLeases: Traits(passes=True, is_urgent=True, cost=EntryCosts.renewals),
+    LeaseRevoke: Traits("revoke", passes=True, cost=EntryCosts.end_lease),
+    Acquire: Traits("acquire", cost=EntryCosts.acquire),
+    Attach: Traits(passes=True, is_urgent=True, cost=EntryCosts.attach),
+    Confirm: Traits("confirm", passes=True),
+    Release: Traits("release", passes=True, cost=EntryCosts.end_lease),
+    SessionOpen: Traits("open"),
+    SessionClose: Traits("close", passes=True),
+    Resolve: Traits("resolve"),
+    Bootstrap: Traits(),
+    MemberDisk: Traits(),
+    Configure: Traits(),
+    HashMarker: Traits(),
+    Upgrade: Traits(),
+    SetLimits: Traits(),
+    SetDefaults: Traits(),
+    NameCluster: Traits(),
+    RaiseRevision: Traits(),
+}

@@ -1,0 +1,1 @@
+"""Decides when work runs: on the node's thread, and in flight between nodes."""
