@@ -133,8 +133,16 @@ class ReplicaLimits:
     instead if it is larger. Snapshots bound memory use and restart time, and this rule bounds write
     amplification.
     """
+    snapshot_turn_ms: int = 250
+    """Delay of a due snapshot for each member with an earlier name, so that the first member's
+    announcement reaches the others before they begin.
+    """
+    snapshot_notice_ms: int = 1_500
+    """Time for which a peer's announcement of its snapshot delays this node's snapshot. The peer
+    repeats the announcement every second.
+    """
     snapshot_askers: int = 64
-    """Maximum number of backup requests that may wait for a snapshot to be written."""
+    """Maximum number of requests that may wait for a snapshot to be written."""
     snapshot_backlog_bytes: int = 4 << 20
     """Maximum amount of snapshot data that is encoded but not yet written to disk."""
     entry_overhead_bytes: int = 200
@@ -239,6 +247,9 @@ LEAST_WATCHES = 10_000
 
 KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
+
+SNAPSHOT_DELAY_SHARE = 4
+"""A due snapshot waits for its turn until the log has grown by 1/4 of `snapshot_due_bytes`."""
 
 
 def snapshot_due_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: int) -> int:

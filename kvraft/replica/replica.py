@@ -96,7 +96,7 @@ from kvraft.replica.outcomes import (
     bucket_of,
     expire,
 )
-from kvraft.replica.snapshots import Hashes, SnapshotJob, Snapshotter, StateLoading
+from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
@@ -120,6 +120,7 @@ from kvraft.replica.writes.forwarding import (
     HasRoom,
     Report,
     StillHashing,
+    WritingSnapshot,
     decode,
 )
 from kvraft.replica.writes.keepalives import KeepAlives
@@ -342,13 +343,13 @@ class Replica:
             limits, lambda: self.machine, renew, lambda: self._leading is not None
         )
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
-        self._snapshotter = Snapshotter(consensus, limits, self.now)
+        self._snapshotter = Snapshotter(consensus, limits, self.name, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
         self._large = large = LargeCommands(scheduler, consensus, self.watches)
-        self._snapshotting = SnapshotJob(
+        self._snapshotting = Job(
             scheduler,
-            self._snapshotter,
+            Priority.BACKGROUND,
             lambda: not large.is_applying and self._snapshotter.step(self.machine, should_yield),
         )
         self._hashing = Job(scheduler, Priority.BACKGROUND, lambda: self._hashes.step(should_yield))
@@ -635,6 +636,7 @@ class Replica:
         self.reports.tell(report, self.now())
         self._confirmations.tell(self.machine)
         self._hashes.report_progress(self.now())
+        self._snapshotter.report_progress()
         self._update_limits()
         if report.reaches_majority:
             self._majority_at = self.now()
@@ -877,6 +879,8 @@ class Replica:
                 self._hashes.on_report(peer, message)
             case StillHashing():
                 self._hashes.on_progress(peer, self.now())
+            case WritingSnapshot():
+                self._snapshotter.turns.on_announcement(self.now())
             case HasRoom():
                 self.handover.on_room(peer)
             case Report():

@@ -12,13 +12,13 @@ from kvraft.core.snapshot import StateLoader
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
+from kvraft.replica.snapshot_turns import SnapshotTurns
 from kvraft.replica.writes.forwarding import HashReport, StillHashing, encode
-from kvraft.scheduling.scheduler import Priority, Scheduler
 
 # -- Taking snapshots
 #
 # A snapshot is read from a copy-on-write view of the state, so it needs neither a full copy nor a
-# fork. The event loop encodes the view in time slices of 1 or 2 ms, and another thread writes and
+# fork. The event loop encodes the view in time slices of 1 ms, and another thread writes and
 # fsyncs the file.
 
 
@@ -27,14 +27,15 @@ _Asker = Caller[int | RequestFailure]
 
 
 class Snapshotter:
-    """Takes one snapshot at a time, when the log has grown enough or a backup requests one."""
+    """Takes one snapshot at a time, when the log has grown enough or on request."""
 
     def __init__(
-        self, consensus: Consensus, limits: ReplicaLimits, now: Callable[[], float]
+        self, consensus: Consensus, limits: ReplicaLimits, name: str, now: Callable[[], float]
     ) -> None:
         self._consensus = consensus
         self._limits = limits
         self._now = now
+        self.turns = SnapshotTurns(consensus, limits, name)
         self._log_bytes = self._covered_bytes = 0
         self._was_postponed = False
         self._asked: list[_Asker] = []
@@ -49,10 +50,10 @@ class Snapshotter:
         self.taken = 0
         self.longest_slice_ms = 0.0
 
-    @property
-    def is_awaited(self) -> bool:
-        """Whether a backup or a repair waits for the snapshot in progress or for the next one."""
-        return any(asker.waits for asker in (*self._serving, *self._asked))
+    def report_progress(self) -> None:
+        """Tell the peers if this node is writing a snapshot. Called once per second."""
+        if self._sink is not None:
+            self.turns.announce()
 
     def on_applied(self, payload_bytes: int) -> None:
         """Count an applied entry's size towards the threshold for the next snapshot."""
@@ -113,12 +114,17 @@ class Snapshotter:
             due = snapshot_due_bytes(self._limits, amounts.state_bytes, amounts.history_bytes)
             if self._log_bytes < due and not self._asked:
                 self.is_idle = True
+                self.turns.stop_waiting()
+                return False
+            if not (self._asked or self.turns.may_begin(self._now(), self._log_bytes, due)):
                 return False
             self._begin(machine)
         return self._encode(should_yield)
 
     def _begin(self, machine: StateMachine) -> None:
         self._index, self._sink = self._consensus.begin_snapshot()
+        self.turns.stop_waiting()
+        self.turns.announce()
         self._frozen = machine.freeze()
         self._blocks = self._frozen.blocks()
         self._serving, self._asked = self._asked, []
@@ -161,47 +167,6 @@ class Snapshotter:
                 asker.finish(current)
 
         sink.commit(done)
-
-
-AWAITED_PAUSE_S = 0.001
-"""Pause between the slices of a snapshot that a backup waits for. In the pause, a write passes
-through several loop iterations, and the threads that write the log and the snapshot get the GIL.
-"""
-
-
-class SnapshotJob:
-    """Runs the slices of snapshots as background work, or as bulk work while a backup waits.
-
-    Background work gets at most a third of the time, even on an idle node. Bulk work with the pause
-    gets two thirds.
-    """
-
-    def __init__(
-        self, scheduler: Scheduler, snapshotter: Snapshotter, work: Callable[[], bool]
-    ) -> None:
-        """`work` runs for one slice, and returns whether more work is ready."""
-        self._scheduler, self._snapshotter, self._work = scheduler, snapshotter, work
-        self._is_pending = False
-
-    def wake(self) -> None:
-        """Run the work soon, and again until it is done."""
-        if not self._is_pending:
-            self._queue()
-
-    def _queue(self) -> None:
-        self._is_pending = True
-        priority = Priority.BULK if self._snapshotter.is_awaited else Priority.BACKGROUND
-        self._scheduler.soon(priority, self._run)
-
-    def _run(self) -> None:
-        self._is_pending = False
-        if not self._work() or self._is_pending:
-            return
-        if self._snapshotter.is_awaited:
-            self._is_pending = True
-            self._scheduler.call_later(AWAITED_PAUSE_S, self._queue)
-        else:
-            self._queue()
 
 
 # -- State hashes, compared between nodes

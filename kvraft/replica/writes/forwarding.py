@@ -49,6 +49,7 @@ class _Kind(IntEnum):
     REPORT_WITH_ACTIVITY = 9  # sent only to peers that support version 6
     ENFORCING = 10  # sent only to peers that support version 6
     STILL_HASHING = 11  # sent only to peers that support version 6
+    WRITING_SNAPSHOT = 12  # sent only to peers that support version 7
 
 
 _HEAD = struct.Struct("<BB")
@@ -90,6 +91,11 @@ class HashReport:
     revision: int
     digest: str
     """The hash in hexadecimal. Empty if overload or a snapshot install prevented hashing."""
+
+
+@value
+class WritingSnapshot:
+    """Tells the peers once per second that the sender is writing a snapshot."""
 
 
 @value
@@ -135,7 +141,15 @@ class Enforcing:
     """Whether the sender runs with `--require-access-control`."""
 
 
-PeerMessage = Forward | ForwardReply | HashReport | StillHashing | HasRoom | Report | Enforcing
+_Notice = StillHashing | WritingSnapshot | HasRoom
+"""The messages without fields."""
+_NOTICES: dict[int, type[_Notice]] = {
+    _Kind.STILL_HASHING: StillHashing,
+    _Kind.WRITING_SNAPSHOT: WritingSnapshot,
+    _Kind.ROOM: HasRoom,
+}
+_NOTICE_KINDS = {notice: kind for kind, notice in _NOTICES.items()}
+PeerMessage = Forward | ForwardReply | HashReport | _Notice | Report | Enforcing
 
 
 def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
@@ -150,9 +164,8 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
             digest = bytes.fromhex(message.digest)
             fields = (message.nonce, message.index, message.revision, len(digest))
             return _HASH_HEAD.pack(_Kind.HASH, VERSION, *fields) + digest
-        case StillHashing() | HasRoom():
-            kind = _Kind.ROOM if isinstance(message, HasRoom) else _Kind.STILL_HASHING
-            return _HEAD.pack(kind, VERSION)
+        case StillHashing() | WritingSnapshot() | HasRoom():
+            return _HEAD.pack(_NOTICE_KINDS[type(message)], VERSION)
         case Report():
             return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
         case Enforcing():
@@ -230,10 +243,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one 
             if size not in _DIGEST_BYTES or len(digest) != size:
                 raise CodecError(f"invalid state hash: {len(digest)} bytes, declared length {size}")
             return HashReport(nonce, index, revision, digest.hex())
-        case _Kind.STILL_HASHING:
-            return StillHashing()
-        case _Kind.ROOM:
-            return HasRoom()
+        case notice if notice in _NOTICES:
+            return _NOTICES[notice]()
         case _Kind.REPORT | _Kind.EXTENDED_REPORT | _Kind.REPORT_WITH_ACTIVITY:
             return _decode_any_report(data)
         case _Kind.ENFORCING:

@@ -3,7 +3,6 @@
 from kvraft.consensus.interface import Failure
 from kvraft.core.format.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.snapshots import AWAITED_PAUSE_S
 from kvraft.replica.writes.forwarding import HashReport, decode, encode
 from kvraft.scheduling.scheduler import Priority
 
@@ -159,38 +158,6 @@ def test_other_requests_run_between_two_slices_of_a_snapshot(make_rig):
 
     assert written
     assert len(sink.blocks) == written
-
-
-def test_the_snapshot_of_a_backup_is_bulk_work_with_a_short_pause_between_slices(rig):
-    rig.runtime.step = 0.0005
-    fill(rig)
-    rig.replica.take_snapshot(rig.deadline, lambda _: None)
-    rig.tick()
-    (sink,) = rig.consensus.sinks
-    written = len(sink.blocks)
-    for _ in range(10):  # no timer fires, so the pause does not end
-        rig.replica.tick()
-        rig.runtime.loop.iterate()
-    assert 0 < written == len(sink.blocks)
-    assert [seconds for seconds, _ in rig.runtime.loop.timers] == [AWAITED_PAUSE_S]
-
-    while not sink.committed:
-        rig.runtime.loop.fire_timers()
-        rig.runtime.loop.iterate()
-    usage = rig.runtime.scheduler.usage()
-    assert (usage[Priority.BULK].waits > 3, usage[Priority.BACKGROUND].waits) == (True, 0)
-
-
-def test_a_snapshot_returns_to_the_background_when_its_backup_gives_up(rig):
-    rig.runtime.step = 0.0005
-    fill(rig)
-    rig.replica.take_snapshot(rig.deadline, lambda _: None)
-    rig.tick()
-    rig.tick(seconds=6)
-    while not rig.consensus.sinks[0].committed:
-        rig.tick()
-
-    assert rig.runtime.scheduler.usage()[Priority.BULK].waits == 1
 
 
 def test_the_encoder_pauses_behind_a_slow_disk(rig):
