@@ -170,10 +170,11 @@ def allocate(descriptor: int, size: int) -> None:
         size -= os.write(descriptor, bytes(min(size, _ZEROS_BYTES)))
 
 
-def lock_file(descriptor: int, *, wait: bool) -> None:
+def lock_file(descriptor: int, *, wait: bool, shared: bool = False) -> None:
     """Lock a file until it is closed. Without `wait`, raise BlockingIOError if it is locked."""
     require_unix()
-    fcntl.flock(descriptor, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
+    mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+    fcntl.flock(descriptor, mode if wait else mode | fcntl.LOCK_NB)
 
 
 def read_direct(path: str, offset: int, size: int) -> bytes | None:

@@ -2,6 +2,8 @@
 
 A log does not show which of its last entries were committed, so all entries are applied. The state
 then includes every acknowledged write, and possibly some unacknowledged writes.
+
+Nothing here writes to a data directory, so the disk may be read-only or full.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,6 +29,7 @@ from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedFile, StorageError, WrongDirectory
 from kvraft.storage.node_metadata import may_have_voted, read_metadata
+from kvraft.storage.read_only import ReadOnlyDisk
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
@@ -52,6 +55,7 @@ class StoredState:
 
 def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredState:
     """Replay a stopped node's log onto its snapshot, optionally stopping before index `before`."""
+    disk = ReadOnlyDisk(disk)
     with closing(open_idle(disk, path, ASK_IT)) as directory:
         node, opened = directory.identity.node_name, open_contents(disk, directory)
         current, journal = opened.snapshots.current, Journal(opened.wal)

@@ -30,7 +30,7 @@ from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import COMPRESSED
 from kvraft.problems import COPY_ADVICE, INCOMPLETE_BACKUP
 from kvraft.storage.directory import DataDirectory, identity_of
-from kvraft.storage.disk import Disk, OsDisk
+from kvraft.storage.disk import Disk, OsDisk, Reader
 from kvraft.storage.errors import (
     AlreadyLocked,
     DamagedFile,
@@ -40,9 +40,10 @@ from kvraft.storage.errors import (
     WrongDirectory,
 )
 from kvraft.storage.node_metadata import NodeMetadata
+from kvraft.storage.read_only import ReadOnlyDisk
 from kvraft.storage.serving_floor import ServingFloor
 from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotFile, verify_backup
-from kvraft.storage.snapshots import SnapshotStore
+from kvraft.storage.snapshots import SnapshotStore, remove_snapshots
 from kvraft.storage.wal import WriteAheadLog
 
 logger = logging.getLogger("kvraft")
@@ -175,7 +176,12 @@ def open_disk(config: ServerConfig) -> OpenDisk:
     disk = OsDisk()
     path = str(config.data_dir)
     directory = DataDirectory.open(
-        disk, path, config.name, rejoin=bool(config.rejoin), new_disk_id=secrets.randbits(63) | 1
+        disk,
+        path,
+        config.name,
+        rejoin=bool(config.rejoin),
+        new_disk_id=secrets.randbits(63) | 1,
+        restore=config.restore is not None,
     )
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(directory.close)
@@ -186,6 +192,8 @@ def open_disk(config: ServerConfig) -> OpenDisk:
             check_members(disk, directory, names, has_port=config.peer_listen is not None)
         else:
             refuse_single(directory)
+        if directory.has_unfinished_restore:
+            _discard_unfinished_restore(disk, directory, config)
         if config.rejoin:
             prepare_rejoin(disk, directory)
         try:
@@ -200,10 +208,31 @@ def open_disk(config: ServerConfig) -> OpenDisk:
         directory.detect_copy()
         if config.restore is not None:
             restore(opened, str(config.restore))
+        directory.end_restore()
         if not directory.ensure_ballast():
             logger.warning("not enough free disk space to create the reserve file in %s", path)
         on_failure.pop_all()
     return opened
+
+
+def _discard_unfinished_restore(disk: Disk, directory: DataDirectory, config: ServerConfig) -> None:
+    """Remove what a restore has written, or refuse a start that could bootstrap an empty store.
+
+    A rejoining node may start, because it serves nothing until it has data. In a container, the
+    node must be running to be given the backup again.
+    """
+    if config.restore is None:
+        fact = f"{directory.path}: the restore of a backup did not finish"
+        if not config.rejoin:
+            raise WrongDirectory(
+                fact, "start the node with --restore again, or empty the directory for a new store"
+            )
+        logger.warning(
+            "%s, so this node has no data; repeat the restore, unless another member has "
+            "finished it",
+            fact,
+        )
+    remove_snapshots(disk, directory.snapshot_path)
 
 
 def refuse_stopped(directory: DataDirectory) -> None:
@@ -219,6 +248,8 @@ def open_idle(disk: Disk, path: str, if_it_runs: str) -> DataDirectory:
     """Open a stopped node's data directory. Raises WrongDirectory if the node is running."""
     name = identity_of(disk, path).node_name
     try:
+        if isinstance(disk, ReadOnlyDisk):
+            return DataDirectory.open_to_read(disk, path)
         return DataDirectory.open(disk, path, name, rejoin=False, new_disk_id=0)
     except AlreadyLocked as error:
         raise WrongDirectory(f"{path}: {name} is running: {if_it_runs}") from error
@@ -270,8 +301,7 @@ def check_members(
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
         return  # skip the check, because the members may have changed since they were stored
     members = recorded or facts.metadata.members
-    has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
-    if len(peers) == 1 and not members and has_log:
+    if len(peers) == 1 and not members and directory.has_log:
         raise WrongDirectory(
             f"cannot use --single: the node in {directory.path} was rejoining a larger cluster",
             "start the node with --join and the peer address of a member",
@@ -377,6 +407,7 @@ def restore(opened: OpenDisk, path: str) -> None:
             f"data of {identity.node_name}",
             "start without --restore, or choose an empty directory",
         )
+    opened.directory.begin_restore()  # before loading, in which the node can run out of memory
     try:
         backup, state = read_backup(opened.disk, path)
     except DamagedFile as error:
@@ -418,7 +449,7 @@ def _origin_of(backup: SnapshotFile) -> int:
     return int.from_bytes(digest) >> 1 | 1
 
 
-def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
+def read_backup(disk: Reader, path: str) -> tuple[SnapshotFile, StateMachine]:
     """Read a backup and its state. Raises DamagedFile if it is incomplete or not a backup."""
     head = disk.read(path, 0, max(etcd_snapshot.HEAD_BYTES, *map(len, COMPRESSED)))
     if etcd_snapshot.is_etcd_database(head):

@@ -16,6 +16,7 @@ from kvraft.consensus.log.journal import ADD, FIRST_INDEX, MEMBERS, RESET, Entry
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import StorageError, WrongDirectory
+from kvraft.storage.read_only import ReadOnlyDisk
 from kvraft.storage.record import Record
 from kvraft.storage.remains import good_records, whole_snapshots
 from kvraft.storage.segment import MARK
@@ -126,7 +127,7 @@ def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
     ]
     with ExitStack() as stack:
         locked = [
-            stack.enter_context(closing(DamagedDirectory(disk, path)))
+            stack.enter_context(closing(DamagedDirectory(ReadOnlyDisk(disk), path)))
             for path in dict.fromkeys(map(normpath, (*paths, *inside)))
         ]
         _require_one_cluster(each.cluster_id for each in locked)

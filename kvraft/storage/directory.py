@@ -23,6 +23,7 @@ from kvraft.storage.node_metadata import (
     committed_index,
     read_metadata,
 )
+from kvraft.storage.read_only import ReadOnlyDisk
 from kvraft.storage.record import read_file, replace_file
 from kvraft.storage.serving_floor import FloorFile
 from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
@@ -40,13 +41,15 @@ _CLUSTER = "cluster"
 _CLUSTER_KIND = 0x4E
 _LOCK = "LOCK"
 _BALLAST = "ballast"
+_RESTORING = "restoring"
+"""An empty file that exists from the start of a restore until its end."""
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
 _DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
 """The files to quarantine when the data is damaged. The identity file is moved first, so that no
 kvraft version can start on a partly moved directory.
 """
-_HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
+_HARMLESS = frozenset({_LOCK, _RESTORING, _IDENTITY + TEMPORARY, "lost+found"})
 """Files that may exist in a directory that counts as empty: leftovers of a crash during the first
 start, and the lost+found directory at the root of a volume.
 """
@@ -85,23 +88,65 @@ class DataDirectory:
 
     @classmethod
     def open(
-        cls, disk: Disk, path: str, node_name: str, *, rejoin: bool, new_disk_id: int
+        cls,
+        disk: Disk,
+        path: str,
+        node_name: str,
+        *,
+        rejoin: bool,
+        new_disk_id: int,
+        restore: bool = False,
     ) -> "DataDirectory":
         """Open or create a data directory and lock it.
 
         Raises AlreadyLocked, DamagedFile, or WrongDirectory if the directory holds foreign data. A
-        new directory's identity file is made durable before any other data is written.
+        new directory's identity file is made durable before any other data is written. With
+        `restore`, a new directory has the marker of `begin_restore` from the start.
         """
         disk.makedirs(path)
         lock = disk.lock(f"{path}/{_LOCK}")
         try:
             if was_cut_short(disk, path):
                 _set_aside(disk, path)
+            if restore and _HARMLESS.issuperset(disk.listdir(path)):
+                _refuse_a_folder_beside(disk, path, ())
+                _mark_restore(disk, path)
             identity = _opened(disk, path, node_name, rejoin=rejoin, new_disk_id=new_disk_id)
             return cls(disk, path, lock, identity)
         except BaseException:
             lock.close()
             raise
+
+    @classmethod
+    def open_to_read(cls, disk: ReadOnlyDisk, path: str) -> "DataDirectory":
+        """Open and lock an existing data directory. Raises the same errors as `open`."""
+        identity, lock = identity_of(disk, path), disk.lock(f"{path}/{_LOCK}")
+        try:
+            return cls(disk, path, lock, identity)
+        except BaseException:
+            lock.close()
+            raise
+
+    @property
+    def has_log(self) -> bool:
+        return self._disk.exists(self.wal_path) and bool(self._disk.listdir(self.wal_path))
+
+    @property
+    def has_unfinished_restore(self) -> bool:
+        """Whether a restore has begun, and the directory has not received a state since."""
+        # The marker is stale after a crash just before its removal, or if an older release has run.
+        has_state = self.identity.origin or self.identity.cluster_id or self.has_log
+        return not has_state and self._disk.exists(f"{self.path}/{_RESTORING}")
+
+    def begin_restore(self) -> None:
+        """Durably record that a backup is being restored into this directory."""
+        _mark_restore(self._disk, self.path)
+
+    def end_restore(self) -> None:
+        """Durably remove the marker of `begin_restore`, if there is one."""
+        if self._disk.exists(marker := f"{self.path}/{_RESTORING}"):
+            self._disk.remove(marker)
+            self._disk.sync_dir(self.path)
 
     def save_identity(self, identity: DirectoryIdentity) -> None:
         """Replace the identity file atomically and durably (blocking)."""
@@ -206,6 +251,12 @@ class DamagedDirectory:
 
     def close(self) -> None:
         self._lock.close()
+
+
+def _mark_restore(disk: Disk, path: str) -> None:
+    if not disk.exists(marker := f"{path}/{_RESTORING}"):
+        disk.create(marker).close()
+    disk.sync_dir(path)
 
 
 def _set_aside(disk: Disk, path: str) -> str:

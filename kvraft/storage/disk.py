@@ -118,8 +118,11 @@ class Disk(Reader, Protocol):
     def free_bytes(self, path: str) -> int:
         """Return the bytes available to an unprivileged process on the file system of `path`."""
 
-    def lock(self, path: str) -> Closeable:
-        """Lock a file until it is closed or the process exits. Raises AlreadyLocked if in use."""
+    def lock(self, path: str, *, shared: bool = False) -> Closeable:
+        """Lock a file until it is closed or the process exits. Raises AlreadyLocked if in use.
+
+        A `shared` lock is for readers. It writes nothing, so the file must exist.
+        """
 
 
 class OsDisk:
@@ -232,15 +235,15 @@ class OsDisk:
         """Remove a file, shrinking a large file in steps first (see SHRINK_BYTES).
 
         A large file is durably renamed first, so that a crash cannot leave it truncated under its
-        original name.
+        original name. A file with another hard link is not shrunk, nor is a symbolic link's target.
         """
         with _explained("removal", path):
-            size = Path(path).stat().st_size
+            size = Path(path).lstat().st_size
             if size > SHRINK_BYTES and not path.endswith(TEMPORARY):
                 Path(path).rename(path + TEMPORARY)
                 path += TEMPORARY
                 self.sync_dir(str(Path(path).parent))
-            while size > SHRINK_BYTES:
+            while size > SHRINK_BYTES and Path(path).stat().st_nlink == 1:
                 size -= SHRINK_BYTES
                 os.truncate(path, size)
                 time.sleep(SHRINK_PAUSE_S)
@@ -263,21 +266,22 @@ class OsDisk:
         with _explained("statvfs", path):
             return _free_bytes(path)
 
-    def lock(self, path: str) -> "OsFile":
+    def lock(self, path: str, *, shared: bool = False) -> "OsFile":
         with _explained("lock", path):
             platforms.require_unix()
-            fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-            _give_to_owner(path)
+            fd = os.open(path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT, 0o600)
             try:
-                platforms.lock_file(fd, wait=False)
+                platforms.lock_file(fd, wait=False, shared=shared)
             except BlockingIOError:
-                owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
+                holder = _lock_holder(fd)
                 os.close(fd)
-                raise AlreadyLocked(f"{path} is locked by another process (pid {owner})") from None
-            # the PID is informational, and locking must work on a full disk
-            with suppress(OSError):
-                os.ftruncate(fd, 0)
-                os.pwrite(fd, b"%d\n" % os.getpid(), 0)
+                raise AlreadyLocked(f"{path} is locked by another process ({holder})") from None
+            if not shared:
+                _give_to_owner(path)
+                # the PID is informational, and locking must work on a full disk
+                with suppress(OSError):
+                    os.ftruncate(fd, 0)
+                    os.pwrite(fd, b"%d\n" % os.getpid(), 0)
             return OsFile(path, fd)
 
 
@@ -314,6 +318,16 @@ class OsFile:
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             os.close(fd)
+
+
+def _lock_holder(fd: int) -> str:
+    """Describe the holder of a lock file. The PID in the file is stale if the lock is shared."""
+    platforms.require_unix()
+    try:
+        platforms.lock_file(fd, wait=False, shared=True)
+    except BlockingIOError:
+        return "pid " + (os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown")
+    return "a command that reads the directory"
 
 
 def _syncs_nothing(error: BaseException | None) -> bool:

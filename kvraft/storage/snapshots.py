@@ -153,3 +153,13 @@ class SnapshotStore:
             )
             if superseded or name.endswith(TEMPORARY):
                 self.disk.remove(path)
+
+
+def remove_snapshots(disk: Disk, directory: str) -> None:
+    """Remove all complete snapshots from a directory that no `SnapshotStore` has open."""
+    names = disk.listdir(directory) if disk.exists(directory) else []
+    # CURRENT goes first, so that it never refers to a missing file.
+    for name in sorted(names, key=lambda name: name != _CURRENT):
+        if name == _CURRENT or name.endswith(_SNAPSHOT):
+            disk.remove(f"{directory}/{name}")
+            disk.sync_dir(directory)

@@ -450,7 +450,8 @@ class SimulatedDisk:
         self._resolve(_parts(path), DirectoryNode)
         return max(0, self.capacity_bytes - _used(self._root))
 
-    def lock(self, path: str) -> "SimulatedLock":
+    def lock(self, path: str, *, shared: bool = False) -> "SimulatedLock":
+        del shared  # a simulated disk never has two readers
         if path in self._locks:
             raise AlreadyLocked(f"{path} is locked by another process")
         if not self.exists(path):

@@ -1,0 +1,92 @@
+"""A restore that is interrupted at any step never leaves an empty store, and can be repeated."""
+
+from contextlib import closing, suppress
+from itertools import count
+
+import pytest
+from backup_files import backup_of
+from core_states import full
+
+from kvraft.config import load
+from kvraft.datadir import open_disk
+from kvraft.storage.errors import StorageError, WrongDirectory
+from kvraft.storage.record import write_new
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.disk import Crash, SimulatedDisk, crash_at
+
+RESTORE = ("--restore", "/backup")
+KEYS = full().key_count
+WAITING = "waiting for data"
+
+
+@pytest.fixture
+def disk():
+    disk = SimulatedDisk(1 << 20)
+    write_new(disk, "/backup", backup_of(full()))
+    write_new(disk, "/truncated", disk.read("/backup")[:-1])
+    disk.sync_dir("/")
+    return disk
+
+
+@pytest.fixture
+def start(monkeypatch):
+    def start(disk, *flags):
+        """Open the data directory, and return the number of keys that the node would serve."""
+        monkeypatch.setattr(open_disk, "OsDisk", lambda: disk)
+        config = load(["--single", "--data-dir", "/data", *flags], {})
+        with closing(open_disk.open_disk(config)) as opened:
+            if opened.snapshots.current is None:
+                return WAITING if opened.directory.identity.rejoining else 0
+            assert opened.directory.identity.origin
+            return open_disk.load_state(opened.snapshots.current).key_count
+
+    return start
+
+
+def interrupted(start, disk, *flags):
+    """Yield the disk after a kill, and after a power loss, at each I/O step of a start."""
+    for step in count():
+        crashed = disk.clone()
+        crashed.on_step = crash_at(step, 10)
+        with suppress(Crash):
+            start(crashed, *flags)
+            return
+        crashed.on_step = None
+        crashed.kill()
+        yield crashed.clone()
+        crashed.power_loss(Chance(step, "disk"))
+        yield crashed
+
+
+def check_next_starts(start, disk):
+    if disk.exists("/data/identity"):
+        with suppress(WrongDirectory):
+            assert start(disk.clone()) in (KEYS, WAITING)
+    assert start(disk.clone(), "--rejoin") in (KEYS, WAITING)
+    assert (start(disk, *RESTORE), start(disk)) == (KEYS, KEYS)
+    assert not disk.exists("/data/restoring")
+
+
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_a_restore_survives_a_crash_at_every_step(start, disk, has_waited):
+    if has_waited:  # as in a container
+        assert start(disk, "--rejoin") == WAITING
+    for crashed in interrupted(start, disk, *RESTORE):
+        check_next_starts(start, crashed)
+
+
+@pytest.mark.parametrize("flags", [RESTORE, ("--rejoin",)])
+def test_the_next_start_can_be_interrupted_too(start, disk, flags):
+    crashes = interrupted(start, disk, *RESTORE)
+    written = next(each for each in crashes if each.exists("/data/snapshots/CURRENT"))
+    for crashed in interrupted(start, written, *flags):
+        check_next_starts(start, crashed)
+
+
+@pytest.mark.parametrize("file", ["/truncated", "/missing"])
+def test_a_failed_restore_does_not_become_an_empty_store(start, disk, file):
+    with pytest.raises(StorageError):
+        start(disk, "--restore", file)
+    with pytest.raises(WrongDirectory, match="--restore again"):
+        start(disk)
+    assert start(disk, *RESTORE) == KEYS
