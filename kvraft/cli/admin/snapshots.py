@@ -27,6 +27,10 @@ CUT_OFF = (
     "this backup lacks the log entries from index {before} on ({count} in all), which may include "
     "acknowledged writes; if a running node has applied them, back up that node instead"
 )
+WITHOUT_THE_NODE = (
+    "to rescue a surviving node without its help, pass a copy of its data directory to --data-dir "
+    '(see "Loss of a majority" in the manual)'
+)
 USUAL_BYTES = 512 << 20
 """The largest store size for which the client's default backup timeout is long enough."""
 
@@ -80,8 +84,9 @@ def save(
 ) -> None:
     """Back up the current state to a file, for `kvraft serve --restore`.
 
-    The command fails within 5 seconds if the cluster has no quorum, and allows 5 minutes for the
-    transfer, or 5 minutes per 512 MiB if the store is larger. --timeout replaces both limits.
+    The command fails within 5 seconds if the cluster has no quorum, or if no node grants a
+    serializable backup. It allows 5 minutes for the transfer, or 5 minutes per 512 MiB if the store
+    is larger. --timeout replaces both limits.
     """
     with spinner("saving a snapshot ..."):
         if data_dirs:
@@ -144,14 +149,23 @@ def check(
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
     """Download a backup from the cluster, or from one node if `serializable`."""
+    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+    from kvraft_client.errors import NoQuorum  # noqa: PLC0415
+
     with settings.client() as kv:
         if settings.timeout is None and not serializable:
             _require_majority(kv)
-        info = kv.snapshot(
-            file,
-            consistency="serializable" if serializable else "linearizable",
-            timeout=settings.timeout or _transfer_s(kv),
-        )
+        try:
+            info = kv.snapshot(
+                file,
+                consistency="serializable" if serializable else "linearizable",
+                timeout=settings.timeout or _transfer_s(kv),
+                retry_timeout=(settings.timeout or DEFAULT_TIMEOUT_S) if serializable else None,
+            )
+        except NoQuorum as error:
+            if serializable:
+                error.args = (f"{error}; {WITHOUT_THE_NODE}",)
+            raise
         if serializable:
             tell_if_old(kv)
     return info

@@ -282,6 +282,18 @@ def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     assert kvraft("snapshot", "save", str(tmp_path / "own"), "--serializable").exit_code == 0
 
 
+def test_a_refused_rescue_backup_ends_with_the_timeout_of_a_read(
+    kvraft, node, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("kvraft_client.config.DEFAULT_TIMEOUT_S", 0.5)
+    node.script["Snapshot"] = [NO_QUORUM] * 100  # a command that kept retrying would succeed
+    refused = kvraft("snapshot", "save", str(tmp_path / "backup"), "--serializable")
+
+    assert refused.exit_code == 1
+    assert "--data-dir" in refused.stderr
+    assert not [*tmp_path.glob("backup*")]
+
+
 def test_snapshot_save(kvraft, node, tmp_path):
     target = tmp_path / "backup"
     result = kvraft("snapshot", "save", str(target), "-o", "json")
